@@ -86,7 +86,8 @@ type Config struct {
 	Metrics prometheus.Registerer // nil disables metrics
 }
 
-// services describes this node's configuration and web certificate for its health report.
+// services summarizes which services this node is configured to run, and the state of its web
+// certificate. The summary is part of the node's health report.
 func (c *Config) services() *core.Services {
 	s := &core.Services{Backups: c.Backups != nil, Web: c.Web != nil}
 	if c.Web == nil || c.Web.Certificate == nil {

@@ -13,8 +13,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// hangingUp is a node that disconnects the client after its call is authorized, but before the
-// audit record is proposed.
+// hangingUp wraps a node to simulate a client that disconnects after its call is authorized, but
+// before the call's audit record is proposed.
 type hangingUp struct {
 	api.Node
 	cancel atomic.Pointer[context.CancelFunc]
@@ -62,8 +62,8 @@ func TestDisconnectedCallsAreAudited(t *testing.T) {
 	})
 }
 
-// A one-time credential is easily leaked after it has been used. Replaying a used credential must
-// cause no more audit records than any other unauthenticated request.
+// A one-time credential is easily leaked once it has been used, so anyone may be able to replay it.
+// Replays must not create more audit records than other unauthenticated requests do.
 func TestSpentCredentialsAreCounted(t *testing.T) {
 	t.Parallel()
 	c := startCI(t)

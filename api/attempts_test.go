@@ -63,7 +63,7 @@ func TestWorkComesAfterTheDecision(t *testing.T) {
 	}
 }
 
-// An allowed call that fails is audited before its response.
+// If an authorized call fails, its audit record is written before the response is sent.
 func TestFailedAttemptsAreAudited(t *testing.T) {
 	t.Parallel()
 	c := apitest.Start(t, apitest.Options{})
@@ -125,8 +125,8 @@ func TestFailedAttemptsAreAudited(t *testing.T) {
 	}
 }
 
-// Calls that need no permission are rate-limited, so that they can't fill the audit log. That limit
-// does not slow down access to secrets.
+// Calls that any principal may make are rate-limited, so that they can't fill the audit log. This
+// rate limit does not apply to calls that access secrets.
 func TestSelfServiceHasALowRate(t *testing.T) {
 	t.Parallel()
 	c := apitest.StartAny(t, apitest.Options{Limits: api.Limits{Rates: ratelimit.Config{
@@ -174,8 +174,8 @@ func TestSelfServiceHasALowRate(t *testing.T) {
 	}
 }
 
-// Every action that the policies allow to all principals is subject to the self-service rate limit.
-// Each such action needs a call in this test.
+// The self-service rate limit applies to every action that the policies allow for all principals.
+// This test must include a call for each of those actions.
 func TestAllSelfServiceHasALowRate(t *testing.T) {
 	t.Parallel()
 	c := apitest.Start(t, apitest.Options{Limits: api.Limits{Rates: ratelimit.Config{
@@ -275,7 +275,8 @@ func TestAllSelfServiceHasALowRate(t *testing.T) {
 	}
 }
 
-// fullDisks is a node that commits nothing while full is set.
+// fullDisks wraps a node to simulate full disks: while the full flag is set, no command is
+// committed.
 type fullDisks struct {
 	api.Node
 	full *atomic.Bool
@@ -288,8 +289,9 @@ func (n fullDisks) Propose(ctx context.Context, cmd fsm.Command) (fsm.Result, er
 	return n.Node.Propose(ctx, cmd)
 }
 
-// A holder of values keeps them during an outage. So a denial must not look like one when its
-// audit record cannot be written. It is counted instead.
+// Clients keep the secret values that they hold during an outage, so a denial must never look like
+// an outage. If the denial's audit record cannot be written, the client still gets the denial, and
+// the server counts it for a later audit record.
 func TestRejectionsDoNotLookLikeOutages(t *testing.T) {
 	t.Parallel()
 	var full atomic.Bool
@@ -316,8 +318,8 @@ func TestRejectionsDoNotLookLikeOutages(t *testing.T) {
 	c.Await("the counts", func() bool { return counted(t, c, train.Principal, "reveal", fsm.Denied) == 2 })
 }
 
-// between is a node that calls hook once, after an audit record has committed and before the
-// response is sent.
+// between wraps a node to call hook once, between the commit of a call's audit record and the
+// call's response.
 type between struct {
 	api.Node
 	action string
@@ -333,8 +335,8 @@ func (b *between) Propose(ctx context.Context, cmd fsm.Command) (fsm.Result, err
 	return r, err
 }
 
-// A list is read after the call's audit record has committed. If the caller loses the permission in
-// between, the list is not returned.
+// A list RPC first commits its audit record, and then reads the items. If the caller loses
+// permission between these two steps, the items are not returned.
 func TestListsAreReauthorized(t *testing.T) {
 	t.Parallel()
 	for action, list := range map[string]func(ctx context.Context, s *apitest.Session) error{
@@ -442,8 +444,8 @@ func TestOnesOwnPassword(t *testing.T) {
 	}); apitest.Reason(err) != hizov1.ReasonUnauthenticated {
 		t.Errorf("the old password: %v", err)
 	}
-	// Changing another user's password needs the permission but no current password, and revokes
-	// all tokens.
+	// A caller who has permission to change another user's password does not need the current
+	// password. The change revokes all of that user's tokens.
 	if err := set(ctx, c.Engineer, "bob", ""); err != nil {
 		t.Fatal(err)
 	}
@@ -545,7 +547,8 @@ func TestCredentialsDieWithTheTokens(t *testing.T) {
 	}
 }
 
-// rejecting is a node that can be set to fail aggregated audit records.
+// rejecting wraps a node so that a test can make proposals fail. It affects only the audit records
+// that aggregate anonymous calls.
 type rejecting struct {
 	api.Node
 	mu   sync.Mutex
@@ -570,8 +573,8 @@ func (f *rejecting) Propose(ctx context.Context, cmd fsm.Command) (fsm.Result, e
 	return f.Node.Propose(ctx, cmd)
 }
 
-// If an audit record with the counts of rejected calls fails to commit, the counts are kept,
-// whatever the error was.
+// Rejected calls are counted in memory, and the counts are later written as an audit record. If
+// that record fails to commit for any reason, the counts are kept.
 func TestCountsAreKeptUntilCommitted_Slow(t *testing.T) {
 	t.Parallel()
 	for what, fault := range map[string]*rejecting{

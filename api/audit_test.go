@@ -60,8 +60,9 @@ func checkpointed(t *testing.T, c *apitest.Cluster) {
 	})
 }
 
-// An audit export from a live cluster verifies offline with only the genesis fingerprint, both
-// whole and in parts. A modified export fails verification.
+// An audit export from a live cluster can be verified offline, whole or in parts. The verifier
+// needs only the fingerprint of the cluster's genesis (its initial state). A modified export fails
+// verification.
 func TestExportVerifiesOffline(t *testing.T) {
 	t.Parallel()
 	c := apitest.Start(t, apitest.Options{Options: clustertest.Options{CheckpointEvery: 50 * time.Millisecond}})
@@ -145,8 +146,8 @@ func TestExportVerifiesOffline(t *testing.T) {
 	}
 }
 
-// The audit log still verifies from the genesis fingerprint after a membership change that is
-// immediately followed by a member's crash, and after a retried approval.
+// An audit export must pass verification in two cases: a member crashes right after a membership
+// change, and the approval of a new member is retried.
 func TestExportVerifiesAfterChangesOfMembers(t *testing.T) {
 	t.Parallel()
 	c := apitest.Start(t, apitest.Options{Options: clustertest.Options{CheckpointEvery: 50 * time.Millisecond}})
@@ -361,8 +362,8 @@ func TestSearchFiltersAndPages(t *testing.T) {
 	}
 }
 
-// Requests that look identical to the policies still get distinct audit records, each naming its
-// own resource.
+// Two requests may look identical to the authorization policies, but concern different resources.
+// Each request must get its own audit record, which names the right resource.
 func TestRecordsNameTheirOwn(t *testing.T) {
 	t.Parallel()
 	c := apitest.StartAny(t, apitest.Options{})

@@ -18,8 +18,9 @@ import (
 
 var jobReads = flag.Int("job-reads", 52_000, "audit records of the job in TestWhatSkipsRepeatedReads")
 
-// A job reads the same few values for months. There are too few distinct values to fill a page, so
-// the query scans the whole audit log. The response lists only the last read of each value.
+// The What query lists only the last read of each secret value. The test simulates a job that reads
+// the same few values for months. These values do not fill a page, so the query scans the whole
+// audit log.
 func TestWhatSkipsRepeatedReads(t *testing.T) {
 	t.Parallel()
 	c := oneSigningNode(t)
@@ -92,8 +93,8 @@ func TestResponsesNameTheGap(t *testing.T) {
 	}
 	first := c.PruneLog(t, clock)
 	begins := gaps(0, first)
-	// still reports a gap, because a pruned record may have the same timestamp as the oldest
-	// remaining one
+	// A query that starts at the time of the oldest remaining record still reports a gap, because a
+	// pruned record may have had the same timestamp.
 	gaps(begins, first)
 	gaps(begins+1, 0)
 	if _, err := c.Engineer.Audit().Who(ctx, &hizov1.WhoRequest{Resource: "ml/old"}); err == nil ||
@@ -102,7 +103,8 @@ func TestResponsesNameTheGap(t *testing.T) {
 	}
 }
 
-// A secret pasted instead of a name appears in neither the error nor the audit log.
+// If a user pastes a secret value into a query in place of a name, the value must not appear in the
+// error or in the audit log.
 func TestQueriesEchoNoPastedValue(t *testing.T) {
 	t.Parallel()
 	c, ctx := oneSigningNode(t), t.Context()
@@ -133,9 +135,9 @@ func TestQueriesEchoNoPastedValue(t *testing.T) {
 	}
 }
 
-// A query for one job scans only the audit records after that job's login. To see which records are
-// scanned, the test writes records that can't be decrypted. A query can't tell which job such a
-// record belongs to, so it returns every one that it scans.
+// A query about one job must scan only the audit records written after the job's login. To observe
+// the scan, the test writes records that can't be decrypted. The query can't filter those records
+// by job, so it returns each one that it scans.
 func TestWhatOfAJobBeginsAtItsLogin(t *testing.T) {
 	t.Parallel()
 	clock := &clustertest.Clock{}

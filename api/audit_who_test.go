@@ -28,7 +28,8 @@ import (
 	"github.com/hizo/hizo/cluster/target/servertest"
 )
 
-// startRotating starts a cluster in which ml/key has a rotation of its field password.
+// startRotating starts a cluster in which automatic rotation is configured for the field "password"
+// of the secret ml/key.
 func startRotating(t *testing.T, nodes int) *apitest.Cluster {
 	rotations := rotate.New(rotate.Config{Targets: map[string]target.Target{"generated": generated.New()}})
 	c := apitest.Start(t, apitest.Options{
@@ -51,8 +52,8 @@ func startRotating(t *testing.T, nodes int) *apitest.Cluster {
 	return c
 }
 
-// whoGot calls the Who RPC with a page size of two, and returns who received the secret, oldest
-// first. Rotation steps that read the same version are merged into one row.
+// whoGot returns the recipients of a secret, oldest first. It calls the Who RPC with a page size of
+// two. If several steps of a secret rotation read the same version, they appear as one row.
 func whoGot(ctx context.Context, as *apitest.Session, req *hizov1.WhoRequest) (string, error) {
 	var rows []string
 	for req.Limit = 2; ; {
@@ -197,8 +198,8 @@ func TestEveryReleaseShowsInWho_Slow(t *testing.T) {
 	}
 }
 
-// All code that decrypts or copies secret values must be listed here. Each listed place must either
-// be covered by TestEveryReleaseShowsInWho_Slow, or hand out no value.
+// This test lists every place in the code that decrypts or copies secret values. If a place
+// discloses values, TestEveryReleaseShowsInWho_Slow must cover it.
 func TestEveryDecryptionIsAccountedFor(t *testing.T) {
 	want := map[string]int{
 		"api/service/secret/service.go":      1, // audited as reveal
@@ -240,8 +241,9 @@ func TestEveryDecryptionIsAccountedFor(t *testing.T) {
 	}
 }
 
-// One Follow stream shows a whole rotation and its consumer. The stream resumes on the next leader,
-// and closes when the caller loses the permission.
+// A single Follow stream shows the audit records of a whole secret rotation, and those of the
+// secret's consumer. The stream resumes after a leader change, and closes when the caller loses
+// permission.
 func TestFollowLeavesOneRecordForEachLeader(t *testing.T) {
 	t.Parallel()
 	c := startRotating(t, 3)

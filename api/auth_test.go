@@ -128,7 +128,8 @@ func TestSecretIDWorksOnce(t *testing.T) {
 	if _, err := c.As(first).Auth().WhoAmI(ctx, &hizov1.WhoAmIRequest{}); err != nil {
 		t.Fatal(err)
 	}
-	// The response was lost: the same request gets a new token, and the first one is revoked.
+	// Simulate a retry after a lost response: the same request gets a new token, and the first
+	// token is revoked.
 	second, err := c.Client().Auth().LoginWorkload(once, req)
 	if err != nil {
 		t.Fatal(err)
@@ -340,9 +341,9 @@ func TestOneWrongClockEndsNoLogin(t *testing.T) {
 		t.Error("the leader with the wrong clock leads on")
 	}
 
-	// A leader whose clock is far behind must not reject new request ids as being from the future.
-	// reset the former leader's clock first: with two of three clocks wrong, no majority would
-	// agree
+	// A leader whose clock is far behind must not reject new request IDs as being from the future.
+	// Before setting this leader's clock back, reset the former leader's clock. Otherwise two of
+	// the three clocks would be wrong, and no majority would agree on the time.
 	clocks[leader.ID].Advance(-30 * time.Hour)
 	clocks[behind.ID].Advance(-30 * time.Hour)
 	if got := c.Put("ml", "db", "f", "4"); got != 4 {
@@ -394,7 +395,7 @@ func TestGrantMatrix(t *testing.T) {
 	}
 }
 
-// A decision cached for a caller must not be based on roles that the caller no longer has.
+// A cached authorization decision must not be based on roles that the caller no longer has.
 func TestRolesAreThoseOfTheDecision(t *testing.T) {
 	t.Parallel()
 	var between atomic.Pointer[func()]

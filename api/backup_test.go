@@ -151,8 +151,9 @@ func TestBackupComesBack(t *testing.T) {
 		t.Errorf("members: %+v", m)
 	}
 
-	// The restored cluster starts a new audit history, whose only link to the old cluster is the
-	// audit record of the restore. So its backups don't verify with the old trust file.
+	// The restored cluster starts a new audit log, which is linked to the old cluster only by the
+	// audit record of the restore. Backups of the restored cluster therefore fail verification
+	// against the old cluster's trust file.
 	next, _ := backedUp(t, fresh)
 	if _, err := verifyBackup(next, trust); err == nil || !strings.Contains(err.Error(), "restored from a backup") {
 		t.Errorf("with the old trust: %v", err)
@@ -181,8 +182,8 @@ func TestBackupComesBack(t *testing.T) {
 	})
 }
 
-// A changed byte, a truncation, or the trust anchor of another cluster is detected without any key,
-// even if an attacker recomputes the checksum.
+// Verification needs no key to detect a changed byte, a truncated file, or a backup that does not
+// match the trust anchor. This holds even if an attacker recomputes the checksum.
 func TestDamagedBackupIsRejected(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{Nodes: 1, KeyHolders: 3, Threshold: 2})
@@ -316,8 +317,9 @@ func TestRestoreRejects(t *testing.T) {
 			t.Fatalf("%s: it left something: %v", test.name, err)
 		}
 	}
-	// Leftover files from another cluster must block the restore. Otherwise the node would contact
-	// that cluster's seeds, record its recovery, and remove its lost nodes.
+	// The restore must fail if files from another cluster remain in the data directory. Otherwise
+	// the restored node would act on those files: it would contact the other cluster's seed nodes,
+	// record that cluster's recovery, and remove the nodes that it had lost.
 	for _, left := range []string{"seeds", "head", "members", "gossip", "recovery"} {
 		path := filepath.Join(n.Dir, "data", left)
 		if err := os.WriteFile(path, nil, 0o600); err != nil {
@@ -335,8 +337,9 @@ func TestRestoreRejects(t *testing.T) {
 		t.Error("a node that runs may be overwritten")
 	}
 
-	// A backup that is as new as the given audit checkpoint can be restored without a waiver for
-	// lost records. If the backup is older, the number of lost records is audited.
+	// If the backup is at least as new as the given audit checkpoint, no audit records are lost, so
+	// the restore needs no waiver (an explicit acceptance of the loss). For an older backup, the
+	// restore records the number of lost records in the audit log.
 	if _, err := restoreInto(t, n, file, report, seed, func(r *recovery.RestoreRequest) {
 		r.Waiver, r.Checkpoint = "", head
 	}); err != nil {
@@ -360,7 +363,8 @@ func TestRestoreRejects(t *testing.T) {
 	}
 }
 
-// withMAC returns the backup with a different MAC, and a proof that is otherwise consistent.
+// withMAC returns the backup file with its MAC altered. The rest of the backup's proof stays
+// consistent.
 func withMAC(t *testing.T, file []byte) []byte {
 	t.Helper()
 	begin := bytes.LastIndex(file, []byte(`"mac":"`))
@@ -441,9 +445,10 @@ func TestBackupNeedsARole(t *testing.T) {
 	}
 }
 
-// After a recovery from quorum loss, a majority of the nodes that signed earlier checkpoints is
-// gone. So a backup of the recovered cluster, like an audit export, verifies only if the verifier
-// explicitly trusts the recovery.
+// After a recovery from quorum loss, most of the nodes that signed earlier audit checkpoints are
+// gone, so they cannot vouch for the new membership. A backup of the recovered cluster therefore
+// passes verification only if the verifier explicitly trusts the recovery. The same is true of
+// audit exports.
 func TestBackupAfterRecovery(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{Nodes: 3})
@@ -504,8 +509,9 @@ func TestBackupAfterRecovery(t *testing.T) {
 	}
 }
 
-// When one of two members is removed, the remaining member's signature alone can't prove that both
-// agreed. Verifying a backup then needs a trust file from the new cluster.
+// When a cluster shrinks from two members to one, only the remaining member signs, which does not
+// prove that both members agreed to the change. Verifying a later backup therefore requires a trust
+// file from the one-node cluster.
 func TestBackupAfterShrinkingToOne(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{})

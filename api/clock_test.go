@@ -10,7 +10,8 @@ import (
 	"github.com/hizo/hizo/cluster/clustertest"
 )
 
-// All clocks were more than a day ahead. An operator sets cluster time back.
+// After all node clocks have run more than a day ahead, an operator can set the cluster's time
+// back.
 func TestCorrectTime(t *testing.T) {
 	t.Parallel()
 	clock := &clustertest.Clock{}
@@ -37,8 +38,8 @@ func TestCorrectTime(t *testing.T) {
 	}
 }
 
-// Setting cluster time back does not make an encrypted variable decryptable again if it was revoked
-// or had expired, or if its key had expired.
+// An encrypted variable can't be decrypted once it is revoked or expired, or once its key has
+// expired. Setting the cluster's time back must not make it decryptable again.
 func TestCorrectionOpensNoEncryptedVariable(t *testing.T) {
 	t.Parallel()
 	ctx, clock := t.Context(), &clustertest.Clock{}

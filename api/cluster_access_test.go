@@ -44,7 +44,8 @@ func TestWarnsOfOneSecurityEngineer(t *testing.T) {
 	}
 }
 
-// ceremony is one break-glass attempt by the key holders to admit a SecurityEngineer.
+// ceremony simulates one break-glass procedure, in which the holders of the key shares approve the
+// enrollment of a SecurityEngineer.
 type ceremony struct {
 	*apitest.Cluster
 	t    *testing.T
@@ -81,8 +82,9 @@ func (c *ceremony) enroll(user string) (*hizov1.LoginResponse, error) {
 	})
 }
 
-// When no SecurityEngineer can log in, a threshold of key holders can approve the enrollment of
-// one. The procedure is audited, and survives a leader change and interference by other callers.
+// If no user with the SecurityEngineer role can log in, a threshold of key share holders can
+// approve the enrollment of a new SecurityEngineer. This break-glass procedure is audited, and
+// survives a leader change and interference by other callers.
 func TestKeyHoldersLetASecurityEngineerIn(t *testing.T) {
 	t.Parallel()
 	c := apitest.Start(t, apitest.Options{})
@@ -133,7 +135,7 @@ func TestKeyHoldersLetASecurityEngineerIn(t *testing.T) {
 		t.Errorf("the new SecurityEngineer gives alice a new password: %v", err)
 	}
 
-	// The admission is audited, and users with a role are notified.
+	// The break-glass enrollment is audited, and users who have a role are notified.
 	login, err = c.Client().Auth().Login(ctx, &hizov1.LoginRequest{
 		User: "alice", Password: []byte("another long password"),
 	})
@@ -165,8 +167,8 @@ func TestKeyHoldersLetASecurityEngineerIn(t *testing.T) {
 	}
 }
 
-// Approvals expire, because a key holder may have changed their mind, or the missing
-// SecurityEngineer may have returned.
+// Approvals of a break-glass enrollment expire. Over time, a key holder may change their mind, or
+// the absent SecurityEngineer may return.
 func TestKeyHoldersApprovalsExpire(t *testing.T) {
 	t.Parallel()
 	clock := &clustertest.Clock{}
@@ -179,7 +181,8 @@ func TestKeyHoldersApprovalsExpire(t *testing.T) {
 	}
 }
 
-// The break-glass notice is delivered with the user's next call, regardless of the method.
+// After a break-glass enrollment, the cluster notifies a user in the response to that user's next
+// call, whichever RPC it is.
 func TestEveryCallBringsTheNotice(t *testing.T) {
 	t.Parallel()
 	c := apitest.Start(t, apitest.Options{Options: clustertest.Options{Nodes: 1}})

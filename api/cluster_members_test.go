@@ -14,7 +14,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// An Operator promotes and demotes voters. Each change is audited, and none may lose the quorum.
+// An Operator can promote nodes to voters and demote them. Each change is audited, and a change
+// that would lose the quorum is rejected.
 func TestPromoteAndDemote(t *testing.T) {
 	t.Parallel()
 	c := apitest.Start(t, apitest.Options{})
@@ -157,8 +158,8 @@ func TestLastNodeIsNotQuarantined(t *testing.T) {
 	}
 }
 
-// Two Operators concurrently remove different nodes of a three-node cluster. Each removal relies
-// on the other's node for quorum, so one of them must be rejected.
+// Two Operators concurrently remove different nodes of a three-node cluster. Each removal is safe
+// only if the other node stays to form a quorum, so one of the two removals must be rejected.
 func TestTwoRemovalsAtOnce(t *testing.T) {
 	t.Parallel()
 	c := apitest.Start(t, apitest.Options{})

@@ -207,8 +207,8 @@ func TestInitAndUnseal(t *testing.T) {
 		t.Errorf("a code that nobody gave: %v", err)
 	}
 
-	// Without peers to unseal it, a restarted node stays sealed until two of three key holders
-	// unseal it.
+	// A restarted node has no peers here that could unseal it. It stays sealed until two of the
+	// three key holders submit their shares.
 	c.Restart(n)
 	_, addr = serve(t, n, "")
 	again := raw(t, addr)
@@ -410,8 +410,8 @@ func TestMembership(t *testing.T) {
 	}
 }
 
-// Requests that a follower rejects are audited shortly afterward through the leader. The audit
-// records name the follower.
+// Requests that a follower rejects are audited too: shortly afterward, the follower sends the audit
+// records to the leader. The records name the follower.
 func TestFollowersDenialsAreRecorded(t *testing.T) {
 	t.Parallel()
 	c := apitest.Start(t, apitest.Options{})

@@ -18,9 +18,10 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// A rotation waits for a consumer, and for a recipient with an expiry. Whichever way their identity
-// loses access, the rotation finishes and the consumer is no longer listed. Each case has its own
-// identity, secret, pipeline and issuer, all with the same name.
+// A secret rotation waits for registered consumers, and for recipients whose copy of the secret has
+// an expiry. If the waited-for identity loses access in any way, the rotation must finish and the
+// consumer must no longer be listed. Each test case has its own identity, secret, pipeline and
+// issuer, all with the same name.
 func TestRotationsWaitOnlyForIdentitiesWithAccess_Slow(t *testing.T) {
 	t.Parallel()
 	c := &ci{Cluster: startRotating(t, 1), Issuer: issuertest.New(t), t: t}
@@ -41,7 +42,7 @@ func TestRotationsWaitOnlyForIdentitiesWithAccess_Slow(t *testing.T) {
 		}))
 	}
 
-	// The ways to have access.
+	// Each of these functions grants an identity access to a secret in a different way.
 	byPolicy := func(n string) *client.Client { return c.Workload("ml/"+n, fmt.Sprintf(mayInject, n, n)).Client }
 	byPipeline := func(n string) *client.Client {
 		defer pipeline(n, n)

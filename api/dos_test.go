@@ -64,8 +64,9 @@ func silent(t *testing.T, conn *grpc.ClientConn, n int) []grpc.ClientStream {
 	return list
 }
 
-// Calls from a few addresses that never send a message can't take the slots of other
-// unauthenticated clients, health probes or key holders.
+// An attacker with a few addresses starts calls but never sends a request message. These calls must
+// not exhaust the node's concurrency limits for unauthenticated clients, health probes or key
+// holders.
 func TestIdleCallsBlockNoClient(t *testing.T) {
 	t.Parallel()
 	c := apitest.Start(t, alone(api.Limits{UnauthenticatedCalls: 64, Ceremonies: 8, Health: 8, Streams: 1000}))
@@ -295,8 +296,8 @@ func TestHalfMessages_Slow(t *testing.T) {
 	}
 }
 
-// The first few failed logins are audited individually, and the rest are aggregated. Text from
-// unauthenticated clients is limited in length in the audit log.
+// The first few failed logins get individual audit records, and the rest are aggregated. The audit
+// log limits the length of any text that comes from unauthenticated clients.
 func TestFailedLoginsAreCounted(t *testing.T) {
 	t.Parallel()
 	c := apitest.Start(t, alone(api.Limits{}))
@@ -361,8 +362,8 @@ func TestDisconnectedLoginsAreAudited_Slow(t *testing.T) {
 		})
 		return counted(t, c, "anonymous", "login", fsm.Failed) >= 3
 	})
-	// The correct guess must be audited too, because a client can recognize it from the response
-	// time.
+	// A correct password guess must be audited even though the client disconnects, because the
+	// client can tell from the timing that its guess was correct.
 	c.Await("the right guess on record", func() bool {
 		hurried(func(ctx context.Context) error {
 			_, err := hizov1.NewIdentityServiceClient(conn).SetPassword(ctx, &hizov1.SetPasswordRequest{
@@ -375,8 +376,8 @@ func TestDisconnectedLoginsAreAudited_Slow(t *testing.T) {
 	})
 }
 
-// While all slots are taken, anyone can send a call whose deadline has already passed. The node
-// must reject it like any other call that gets no slot.
+// A call may arrive with an expired deadline while the node is at its limit of concurrent calls.
+// The node must reject it like any other call that exceeds the limit.
 func TestRejectionOfACallWithoutTime(t *testing.T) {
 	t.Parallel()
 	c := apitest.Start(t, alone(api.Limits{Health: 8}))

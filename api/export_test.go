@@ -12,5 +12,5 @@ func (s *Server) Hooks() server.TestHooks { return server.HooksForTest(s.Server)
 // OpenWatches returns the number of open watches of a principal.
 func (s *Server) OpenWatches(principal string) int { return s.watch.OpenWatchesOf(principal) }
 
-// FlushBeats records the pending heartbeats of consumers.
+// FlushBeats records the heartbeats that secret consumers have sent and that are still pending.
 func (s *Server) FlushBeats(ctx context.Context) { s.watch.FlushHeartbeats(ctx) }

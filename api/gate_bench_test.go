@@ -23,8 +23,8 @@ import (
 	"github.com/hizo/hizo/transport/limit"
 )
 
-// canned is a node that returns the first read's result for every read, so that benchmarks measure
-// only the API layer.
+// canned is a Node that caches the result of the first read and returns it for all later reads, so
+// that benchmarks measure only the API layer.
 type canned struct {
 	Node
 	result *fsm.Result

@@ -44,7 +44,7 @@ func (w web) next(responses *bufio.Reader) webResponse {
 	return w.read(resp)
 }
 
-// rest reads until the node closes the connection.
+// rest reads from `responses` until the node closes the connection, and returns what it read.
 func (w web) rest(responses io.Reader) string {
 	w.t.Helper()
 	b, err := io.ReadAll(responses)
@@ -96,8 +96,8 @@ func httpRejectsSmuggling(w web) {
 	}
 }
 
-// deaf sends n HTTP/2 requests, and gives the node no flow-control window for the responses. The
-// variadic argument holds extra HPACK-encoded headers.
+// deaf acts as a client that never reads responses. It sends n HTTP/2 requests with a flow-control
+// window of zero. The `further` argument holds extra HPACK-encoded headers.
 func (w web) deaf(n int, further ...byte) (*tls.Conn, *bufio.Reader) {
 	out := []byte("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\x00\x00\x06\x04\x00\x00\x00\x00\x00\x00\x04\x00\x00\x00\x00")
 	headers := []byte{0x82, 0x87, 0x84}                                                       // GET, https, / (RFC 7541, appendix A)
@@ -220,8 +220,8 @@ func TestHTTPHasTheLimitsOfGRPC_Slow(t *testing.T) {
 		}
 	})
 
-	// The watches have outlived all timeouts. They close when the server shuts down, and do not
-	// delay the shutdown.
+	// The watch streams are still open although all timeouts have passed. They must close when the
+	// server shuts down, and must not delay the shutdown.
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 	defer cancel()
 	loggedIn.must(server.Shutdown(ctx))
@@ -234,8 +234,8 @@ func TestHTTPHasTheLimitsOfGRPC_Slow(t *testing.T) {
 }
 
 // An HTTP/2 request can announce an empty body and then keep its stream open. The server must
-// respond without waiting for the stream to end, because such a wait would be limited by neither a
-// call slot nor a timeout.
+// respond without waiting for the stream to end. Neither the limit on concurrent calls nor a
+// timeout would apply to that wait.
 func httpAwaitsNoEmptyBody(w web) {
 	headers := []byte{0x83, 0x87} // POST, https
 	for _, h := range [][2]string{{
@@ -250,8 +250,9 @@ func httpAwaitsNoEmptyBody(w web) {
 	w.frame(frames, headersFrame)
 }
 
-// The request body has a syntax error. So status 400 shows that the server decoded the body, and
-// 401 shows that it rejected the caller first.
+// The server must authenticate the caller before it decodes a large body. The body in this test has
+// a syntax error, so status 400 shows that the server decoded it. Status 401 shows that the server
+// rejected the caller first.
 func httpDecodesLargeBodiesAfterLogin(w web) {
 	body := strings.Repeat(" ", 20<<10) + "{"
 	w.post(putPath, body).is(400)

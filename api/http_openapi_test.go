@@ -8,8 +8,8 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// misfit describes where a value violates the types, properties or enumerations of a JSON schema,
-// or returns "".
+// misfit checks a value against the types, properties and enumerations of a JSON schema. It returns
+// a description of the violation, or "" if the value conforms.
 func misfit(doc, schema, value any) string {
 	if ref, ok := dig(schema, "$ref").(string); ok {
 		schema = dig(doc, strings.Split(ref, "/")[1:]...)

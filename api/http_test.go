@@ -155,8 +155,8 @@ func (a webResponse) is(status int, values ...string) webResponse {
 	return a
 }
 
-// mountWriter mounts a handler that stores the request body twice under one request id, and reports
-// what it observed.
+// mountWriter installs a test HTTP handler as c.Vault. The handler stores the request body twice
+// with the same request ID, and reports what it observed.
 func mountWriter(c *api.Config) {
 	c.Vault = func(conn grpc.ClientConnInterface) http.Handler {
 		return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -315,8 +315,8 @@ func httpTakesGRPC(w web) {
 	if _, err := auth.WhoAmI(w.t.Context(), &hizov1.WhoAmIRequest{}); reasonOf(err) != hizov1.ReasonUnauthenticated {
 		w.t.Errorf("without a token: %v", err)
 	}
-	// buf curl 1.75.0 offers both protocols too. It asks for reflection, and keeps the stream open
-	// until it has a response (observed).
+	// `buf curl` 1.75.0 was observed to offer both HTTP/2 and HTTP/1.1 too. It calls the gRPC
+	// reflection service, and keeps the stream open until it gets a response.
 	services, err := reflectionpb.NewServerReflectionClient(conn).ServerReflectionInfo(w.t.Context())
 	w.must(err)
 	if _, err := services.Recv(); status.Code(err) != codes.Unimplemented {

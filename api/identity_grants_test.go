@@ -17,8 +17,8 @@ import (
 	"github.com/hizo/hizo/cluster/clustertest"
 )
 
-// leaver is a departing user who has created every kind of grant. It also holds the sessions that
-// logged in through those grants.
+// leaver is a user who is leaving the organization, and who has given others every kind of access
+// (grant). Its fields are the sessions that logged in through those grants.
 type leaver struct {
 	*apitest.Session
 	bySecretID, byCertificate, byPassword *apitest.Session
@@ -96,8 +96,9 @@ func kindsOf(grants []*hizov1.Grant) string {
 	return strings.Join(kinds, " ")
 }
 
-// Disabling a user revokes that user's tokens. The grants that the user created stay valid and are
-// listed. Revoking a grant also revokes the tokens issued through it.
+// Disabling a user revokes that user's tokens. The access that the user gave to others (grants)
+// stays valid, and ListGrants reports it. Revoking a grant also revokes the tokens that were issued
+// through it.
 func TestGrantsOfADepartingUser(t *testing.T) {
 	t.Parallel()
 	ci := startCI(t)
@@ -185,7 +186,8 @@ func TestGrantsOfADepartingUser(t *testing.T) {
 	}
 }
 
-// Grants that need a review are listed for everybody who has changed them.
+// Some grants, such as pipelines and roles, need a manual review when a user leaves. ListGrants
+// reports each of them for every user who has changed it.
 func TestGrantsToReview(t *testing.T) {
 	t.Parallel()
 	c := startRotating(t, 1)
@@ -228,7 +230,8 @@ func TestGrantsToReview(t *testing.T) {
 	}
 }
 
-// Everyone may revoke their own tokens, but that does not extend to the credentials of others.
+// Every user may revoke their own tokens. That permission must not let them revoke other users'
+// credentials.
 func TestOnlySecurityEngineersRevokeGrants(t *testing.T) {
 	t.Parallel()
 	c := apitest.Start(t, apitest.Options{Options: clustertest.Options{Nodes: 1}})
@@ -258,14 +261,14 @@ func TestOnlySecurityEngineersRevokeGrants(t *testing.T) {
 	}
 }
 
-// ListGrants includes grants that allow no access now, but could do so again.
+// ListGrants includes grants that give no access at the moment, but could give access again later.
 func TestDormantGrantsAreListed(t *testing.T) {
 	t.Parallel()
 	c := apitest.Start(t, apitest.Options{Options: clustertest.Options{Nodes: 1}})
 	m := startLeaver(t, c)
 	want := kindsOf(grantsOf(t, c, "mallory"))
-	// The secret ID must stay listed after this logout, because a retry of its login would get a
-	// new token.
+	// The secret ID must stay listed after this logout. The client that used the ID could still
+	// retry its login request, and would get a new token.
 	if _, err := m.bySecretID.Auth().Logout(t.Context(), &hizov1.LogoutRequest{}); err != nil {
 		t.Fatal(err)
 	}

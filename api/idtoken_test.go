@@ -23,8 +23,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// idSite is a cluster whose pipeline ml/train may get ID tokens for the audience "cloud", and a web
-// server for its OIDC discovery document.
+// idSite is a test fixture with two parts: a cluster in which the pipeline ml/train may get ID
+// tokens for the audience "cloud", and a web server for the cluster's OIDC discovery document.
 type idSite struct {
 	*apitest.Cluster
 	t      *testing.T
@@ -93,8 +93,8 @@ func (s *idSite) rejects(what string, who *apitest.Session, audience, reason str
 	}
 }
 
-// verify verifies a token with a third-party OIDC library that knows only the issuer URL. The later
-// argument advances the verifier's clock.
+// verify verifies a token with a third-party OIDC library that knows only the issuer URL. The
+// verifier's clock is advanced by the duration `later`.
 func (s *idSite) verify(token, audience string, later time.Duration) (*oidc.IDToken, error) {
 	ctx := oidc.ClientContext(s.t.Context(), s.web.Client())
 	now := func() time.Time { return time.Now().Add(later) }
@@ -209,8 +209,9 @@ func (s *idSite) store(body fsm.Body) {
 	})
 }
 
-// pass ages the signing keys by d. Advancing the cluster's clock by weeks instead would also expire
-// tokens, certificates and request ids.
+// pass simulates the passing of time by moving the signing keys' timestamps back by d. It leaves
+// the cluster's clock alone, because advancing it by weeks would also expire tokens, certificates
+// and request IDs.
 func (s *idSite) pass(d time.Duration) {
 	p, _ := s.Leader().Store().IDProvider()
 	for i := range p.Keys {
@@ -258,8 +259,9 @@ func TestIDTokenKeyIsPublishedADayBeforeItSigns(t *testing.T) {
 	expect(0, 0, "signing")
 }
 
-// A signing key stays encrypted under the audit key generation that was current at its creation, so
-// that generation must never be dropped.
+// An ID token signing key is encrypted with the version (generation) of the audit key that was
+// current when the signing key was created. It is never re-encrypted, so key rotation must keep
+// that version.
 func TestIDTokenKeySurvivesKeyRotationAndRestore(t *testing.T) {
 	t.Parallel()
 	s, ctx := startIDSite(t, 1), t.Context()

@@ -8,8 +8,9 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// A claim binding that is safe with a private issuer could admit outsiders with a multi-tenant
-// issuer. So the issuer of such a binding cannot be changed to a multi-tenant one.
+// A claim binding maps JWT claims to a workload. Conditions that are safe with a private issuer
+// could let outsiders log in with a multi-tenant issuer. So an issuer that has such a binding
+// cannot be changed to a multi-tenant one.
 func TestAnotherIssuerOpensNoBinding(t *testing.T) {
 	t.Parallel()
 	c := startCI(t)

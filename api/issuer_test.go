@@ -337,8 +337,8 @@ func TestWorkloadIdentity(t *testing.T) {
 	})
 }
 
-// rs512 returns a token whose header names RS512, which suits the key but is not its pinned
-// algorithm.
+// rs512 returns a token whose header names the algorithm RS512. That algorithm works with the
+// issuer's RSA key, but the key is pinned to a different one.
 func rs512(t *testing.T, c *ci) string {
 	t.Helper()
 	part := strings.SplitN(c.GitHub(c.audience, nil), ".", 2)
@@ -442,8 +442,8 @@ func TestSPIFFELogin_Slow(t *testing.T) {
 		&hizov1.LoginSPIFFERequest{}); apitest.Reason(err) != hizov1.ReasonUnauthenticated {
 		t.Errorf("without a certificate: %v", err)
 	}
-	// An SVID is not accepted as a cluster-issued certificate, even if the cluster has issued one
-	// for the same key.
+	// An X.509-SVID (SPIFFE certificate) must not be accepted as a certificate issued by the
+	// cluster, even if the cluster has issued a certificate for the same key.
 	cert := d.SVID("/ns/ml/sa/train", time.Minute, nil)
 	csr := must(x509.CreateCertificateRequest(rand.Reader, &x509.CertificateRequest{}, cert.PrivateKey))
 	must(c.Engineer.Identities().IssueCertificate(ctx,

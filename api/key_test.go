@@ -234,8 +234,9 @@ func TestKeySchedules_Slow(t *testing.T) {
 	if k, _ := store.KeyRotation("vault/ml"); k.Next != 0 || k.Due != 0 {
 		t.Errorf("the removed schedule came: %+v", k)
 	}
-	// If the cluster does not know the key holders' age recipients, a scheduled rotation creates no
-	// new shares, and the schedule continues.
+	// New key shares are encrypted to the key holders' public keys (age recipients). If the cluster
+	// does not know those keys, a scheduled rotation creates no shares, but the schedule stays
+	// active.
 	if _, err := set("key-holder-shares", &hizov1.KeySchedule{EverySeconds: 60}); err != nil {
 		t.Fatal(err)
 	}
@@ -326,8 +327,8 @@ func TestKeyHolderSharesRotation(t *testing.T) {
 	}
 	offered, dropped := client.WithRequestID(ctx, client.NewRequestID()), client.WithRequestID(ctx,
 		client.NewRequestID())
-	// the second request simulates a retry after a lost response, and gets what the first one
-	// created
+	// The second request simulates a retry after a lost response. It must return what the first
+	// request created.
 	for range 2 {
 		if _, err := keys.Rotate(offered, ask); err != nil {
 			t.Fatal(err)
@@ -400,7 +401,8 @@ func TestKeyHolderSharesRotation(t *testing.T) {
 	if err := unseal(fresh[2], fresh[0]); err != nil {
 		t.Fatalf("the new shares: %v", err)
 	}
-	// The cluster now knows the key holders' recipients, so the request can omit them.
+	// The cluster now knows the key holders' public keys (age recipients), so the request can omit
+	// them.
 	if _, err := operator.Keys().Rotate(ctx, &hizov1.RotateRequest{Subject: "key-holder-shares"}); err != nil {
 		t.Errorf("the same key holders again: %v", err)
 	}

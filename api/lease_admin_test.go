@@ -13,7 +13,8 @@ import (
 
 // The functions in this file are subtests of TestLeases_Slow.
 
-// putAdmin stores the login of a database role whose password is "admin".
+// putAdmin stores an admin secret at `path`. Its user name is the given database role, and its
+// password is "admin".
 func (l *leases) putAdmin(path, role string) {
 	l.t.Helper()
 	l.must(l.Engineer.Secrets().Put(l.t.Context(), &hizov1.PutRequest{
@@ -29,8 +30,10 @@ func (l *leases) putRole(admin string, options ...string) (*hizov1.LeaseRole, er
 	})
 }
 
-// Since PostgreSQL 16, only the creator of a role can alter it (seen on 18.6; "Role Attributes" in
-// the manual). In all versions, only the grantor can revoke a privilege ("REVOKE").
+// leasesOfReplacedAdmins tests leases whose database admin is replaced by another one. That is
+// difficult for two reasons. Since PostgreSQL 16, only the creator of a role can alter it (seen on
+// 18.6; "Role Attributes" in the manual). In all versions, only the grantor can revoke a privilege
+// ("REVOKE").
 func leasesOfReplacedAdmins(t *testing.T, l *leases) {
 	l.pg.Exec(t, `CREATE TABLE shared (); CREATE ROLE one LOGIN CREATEROLE PASSWORD 'admin';
 		CREATE ROLE two LOGIN CREATEROLE PASSWORD 'admin';
@@ -60,8 +63,9 @@ func leasesOfReplacedAdmins(t *testing.T, l *leases) {
 	}
 }
 
-// Of two transactions that grant privileges on one object, PostgreSQL 15 and 18.6 fail the later
-// one (SQLSTATE XX000). They also reject logins beyond a role's CONNECTION LIMIT (SQLSTATE 53300).
+// leasesOfABurst tests issuing many leases at once, which can fail in two ways on PostgreSQL 15 and
+// 18.6. If two concurrent transactions grant privileges on the same object, the later one fails
+// (SQLSTATE XX000). Logins beyond a role's CONNECTION LIMIT are rejected (SQLSTATE 53300).
 func leasesOfABurst(t *testing.T, l *leases) {
 	servertest.ServersSuite(t)
 	l.pg.Exec(t, `CREATE SCHEMA burst; CREATE TABLE burst.samples ();
@@ -88,8 +92,9 @@ func leasesOfABurst(t *testing.T, l *leases) {
 	l.awaitUsers()
 }
 
-// REASSIGN OWNED needs membership in the new owner, even for a role without objects (PostgreSQL 15
-// and 18.6, "REASSIGN OWNED").
+// leaseRoleDryRun checks that a lease role is rejected if its database users could not be dropped.
+// Dropping a user runs REASSIGN OWNED, which needs membership in the new owner role even if the
+// user owns no objects (PostgreSQL 15 and 18.6, "REASSIGN OWNED").
 func leaseRoleDryRun(t *testing.T, l *leases) {
 	l.pg.Exec(t, `CREATE ROLE team`)
 	if _, err := l.putRole("pg-admin", "owner", "team"); apitest.Reason(err) != hizov1.ReasonInvalid ||

@@ -8,8 +8,8 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// An expired token can keep renewing its lease while its identity and grant are valid, but can do
-// nothing else.
+// A client whose token has expired can keep renewing its lease, as long as its identity and its
+// permission for the lease are valid. The expired token works for nothing else.
 func TestLeaseOutlastsItsLogin_Slow(t *testing.T) {
 	t.Parallel()
 	l, ctx := startLeases(t), t.Context()

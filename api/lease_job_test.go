@@ -47,8 +47,9 @@ func leasesOfOneJob(t *testing.T, l *leases) {
 	l.awaitUsers()
 }
 
-// A workload that gets leases through a policy can't escape a revocation of its pipeline's leases
-// by naming another pipeline in its request.
+// A lease belongs to the pipeline of its workload, even if a policy grants the lease and the
+// request names another pipeline. Otherwise the workload could evade a revocation of its pipeline's
+// leases.
 func TestLeaseBelongsToThePipelineOfItsWorkload_Slow(t *testing.T) {
 	t.Parallel()
 	l, ctx := startLeases(t), t.Context()

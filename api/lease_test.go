@@ -23,7 +23,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// hook is a callback that receives the database user of a call to the lease target.
+// hook is a callback that runs around a call to the database server. Its argument is the database
+// user that the call acts on.
 type hook func(u target.User) error
 
 // gates runs hooks before and after each call to the database server. Tests use the hooks to kill
@@ -187,8 +188,8 @@ func (l *leases) awaitUsers(want ...string) {
 	l.Await(fmt.Sprintf("the users %v at the server", want), func() bool { return slices.Equal(l.users(), want) })
 }
 
-// later advances the clock by d, in steps small enough for cluster time to follow, and commits an
-// entry after each step.
+// later advances the clock by d. Cluster time follows only small clock jumps, so it advances in
+// steps, and commits a log entry after each step.
 func (l *leases) later(d time.Duration) {
 	l.t.Helper()
 	for d > 0 {
@@ -556,8 +557,9 @@ func TestLeaseLosesLeaders_Slow(t *testing.T) {
 	}
 }
 
-// An unreachable database server delays only its own revocations. They are retried, marked
-// irrevocable, listed, retried on request, and cleared.
+// An unreachable database server delays only the revocations of its own leases. The cluster retries
+// those revocations, and then marks the leases as irrevocable. The test then lists these leases,
+// requests another retry, and clears them.
 func TestLeaseServerDown_Slow(t *testing.T) {
 	t.Parallel()
 	l := startLeases(t)
@@ -632,7 +634,8 @@ func TestLeaseServerDown_Slow(t *testing.T) {
 	})
 }
 
-// A database user that the server refuses to drop does not block other revocations.
+// If the database server fails to drop one user, the revocations of other leases must still
+// proceed.
 func leaseUserWithObjects(t *testing.T, l *leases) {
 	stuck := l.mustIssue()
 	reject := errors.New("this server's words may hold " + stuck.password)

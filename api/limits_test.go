@@ -315,7 +315,8 @@ func TestRatesAndStreams(t *testing.T) {
 			t.Errorf("%v", reasons)
 		}
 		c.Await("the counts", func() bool { return counted(t, c, "anonymous", "authenticate", fsm.Failed) >= 40 })
-		// Beyond that limit, the holder of a revoked token still learns that it is revoked.
+		// Although the rate limit for invalid tokens is now exceeded, a revoked token must still
+		// get UNAUTHENTICATED, so that its holder learns of the revocation.
 		must(train.Auth().Logout(ctx, &hizov1.LogoutRequest{}))
 		_, err := conn.WhoAmI(bearer(ctx, train.Token), &hizov1.WhoAmIRequest{})
 		if reasonOf(err) != hizov1.ReasonUnauthenticated {
@@ -338,8 +339,8 @@ func TestRatesAndStreams(t *testing.T) {
 	})
 
 	t.Run("connections that say nothing", func(t *testing.T) {
-		// The stalled connections take no handshake slot from other clients, and are closed at the
-		// handshake deadline.
+		// Stalled connections must not block the TLS handshakes of other clients, and must be
+		// closed at the handshake deadline.
 		start := time.Now()
 		closed := make(chan time.Duration, 6)
 		for range cap(closed) {
@@ -365,8 +366,8 @@ func TestRatesAndStreams(t *testing.T) {
 	})
 }
 
-// counted returns the number of matching attempts in the audit log, including those in aggregated
-// records.
+// counted returns the number of calls in the audit log with the given principal, action and
+// decision. It includes the calls that are counted in aggregated records.
 func counted(t *testing.T, c *apitest.Cluster, principal, action string, decision fsm.Decision) (total uint32) {
 	t.Helper()
 	store := c.Leader().Store()

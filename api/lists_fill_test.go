@@ -68,7 +68,8 @@ func idOf(i int) [16]byte { return [16]byte([]byte(padded(i, 16))) }
 
 func errOf[T any](_ T, err error) error { return err }
 
-// each calls do for 0 to n-1 concurrently, so that the commands are batched into large log entries.
+// each calls do(i) for every i from 0 to n-1. The calls run concurrently, so that their commands
+// are batched into large log entries.
 func (f *filler) each(n int, do func(i int) error) {
 	f.t.Helper()
 	const workers = 256
@@ -224,7 +225,7 @@ func (f *filler) consumers(path string) {
 	})
 }
 
-// attempt starts a rotation attempt from version 1 of a secret to the given version.
+// attempt starts rotating a secret from version 1 to the given version.
 func (f *filler) attempt(path string, version int) {
 	some := sha256.Sum256(nil)
 	f.check(f.propose("node/n1", &fsm.RotationBegin{
@@ -233,7 +234,8 @@ func (f *filler) attempt(path string, version int) {
 	}))
 }
 
-// failedLeases creates lease roles, and irrevocable leases of the first role.
+// failedLeases creates the given number of lease roles. For the first role, it also creates leases
+// whose revocation has failed (irrevocable leases).
 func (f *filler) failedLeases(roles, leases int) {
 	server := padded(0, 800)
 	f.apply(roles, func(i int) fsm.Body {

@@ -54,7 +54,7 @@ var fullLists = map[string]struct {
 	"federation": {(*filler).federation, []fullList{
 		{"IssuerService.ListIssuers", "issuers", "{}", fsm.MaxIssuers},
 		{"IssuerService.ListBindings", "bindings", "{}", fsm.MaxClaimBindings},
-		// alice has also created the workload of the bindings
+		// The +1 is for the workload that the bindings refer to, which alice also created.
 		{"IdentityService.ListGrants", "grants", `{"principal": "alice"}`, fsm.MaxIssuers + fsm.MaxClaimBindings + 1},
 	}},
 	"accounts": {(*filler).accounts, []fullList{{"SSOService.ListAccounts", "accounts", "{}", 1100}}},
@@ -97,7 +97,8 @@ var fullLists = map[string]struct {
 	"audit":     {fillAudit, []fullList{{"AuditService.Search", "records", `{"action": "long"}`, 1100}}},
 }
 
-// shortLists names all other lists in responses, grouped by the reason why they need no pagination.
+// shortLists names every list field in a response that fullLists does not cover. The map key is the
+// reason why those lists need no pagination.
 var shortLists = map[string]string{
 	"16 scopes and 256 groups": "SSOProvider.scopes SSOProvider.admit",
 
@@ -214,8 +215,8 @@ func (f *filler) message(d protoreflect.MessageDescriptor) proto.Message {
 	return kind.New().Interface()
 }
 
-// read returns the encoded items of a list. It fetches further pages where the client library does
-// not do so itself.
+// read returns all items of a list in encoded form. If the client library does not paginate this
+// list automatically, read fetches the remaining pages itself.
 func (f *filler) read(l fullList) (items []string, err error) {
 	m := methodNamed(f.t, l.method)
 	request := f.message(m.Input())

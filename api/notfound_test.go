@@ -24,9 +24,9 @@ import (
 	"github.com/hizo/hizo/cluster/lease"
 )
 
-// missingObjects lists, for each request, what the NOT_FOUND error of these RPCs must name. The
-// vault ml, the secret ml/db, the pipeline ml/train and the workload train exist. The test fills
-// in the $PLACEHOLDERS.
+// missingObjects lists requests for objects that do not exist. Each entry has the RPCs to call, the
+// request, and the object that the NOT_FOUND error must name. The vault ml, the secret ml/db, the
+// pipeline ml/train and the workload train do exist. The test fills in the $PLACEHOLDERS.
 var missingObjects = []struct{ service, methods, request, want string }{
 	{"Secret", "Reveal Versions Delete Undelete Purge", `"vault":"ml","path":"x"`, "secret ml/x"},
 	{"Secret", "Destroy", `"vault":"ml","path":"x","versions":[1]`, "secret ml/x"},
@@ -116,7 +116,7 @@ var otherNamedMethods = map[string]string{
 		Identity.ListRoles Issuer.ListBindings`,
 }
 
-// workloadMethods lists the RPCs in missingObjects that the workload train calls.
+// workloadMethods lists the RPCs in missingObjects that the test calls as the workload "train".
 var workloadMethods = strings.Fields(`Lease.Issue Upstream.ReleaseUpstream Upstream.AwaitUpstream
 	Upstream.RecordConnections Watch.RegisterConsumer Watch.AckConsumer Watch.LeaveConsumer`)
 

@@ -79,8 +79,8 @@ func TestEveryAlertHasAConditionOrAnExemption(t *testing.T) {
 	}
 }
 
-// Each condition is documented, and visible to the roles that can resolve it. The other roles are
-// told that it is hidden.
+// Each condition (a problem that the overview can report) is documented, and is visible to the
+// roles that can resolve it. Other roles are told that the condition is hidden.
 func TestEveryConditionIsDocumentedAndVisible(t *testing.T) {
 	t.Parallel()
 	c := apitest.Start(t, apitest.Options{Options: clustertest.Options{Nodes: 1}})
@@ -109,8 +109,9 @@ func TestEveryConditionIsDocumentedAndVisible(t *testing.T) {
 	}
 }
 
-// awaitItems waits until the overview is complete and lists exactly the given items, as KIND or
-// KIND:NAME. It ignores backups and access, which these tests do not set up.
+// awaitItems waits until the overview is complete and lists exactly the items in `want`, each
+// written as KIND or KIND:NAME. It ignores items about backups and access, which these tests do not
+// set up.
 func awaitItems(t *testing.T, c *apitest.Cluster, want ...string) {
 	t.Helper()
 	slices.Sort(want)
@@ -131,7 +132,7 @@ func awaitItems(t *testing.T, c *apitest.Cluster, want ...string) {
 	})
 }
 
-// failingSeal fails its health check while `broken` has the given key.
+// failingSeal is a seal whose health check fails while the map `broken` contains `key`.
 type failingSeal struct {
 	seal.Seal
 	broken *sync.Map
@@ -145,7 +146,8 @@ func (s failingSeal) Healthy(ctx context.Context) error {
 	return s.Seal.Healthy(ctx)
 }
 
-// The second half follows "Replace a node whose disk is gone" in docs/operate/membership.md.
+// The second half of this test follows the procedure "Replace a node whose disk is gone" in
+// docs/operate/membership.md.
 func TestOverviewNamesNodeFaultsWhileTheyLast_Slow(t *testing.T) {
 	t.Parallel()
 	var broken sync.Map
@@ -220,7 +222,8 @@ func TestOverviewNamesNodeFaultsWhileTheyLast_Slow(t *testing.T) {
 	awaitItems(t, c)
 }
 
-// oneValueTarget is an account that holds one value, and whose dry run fails while `down` is set.
+// oneValueTarget is a fake rotation target: an account that can hold only one credential at a time.
+// Its dry run fails while `down` is true.
 type oneValueTarget struct {
 	target.Target
 	down *atomic.Bool
@@ -264,7 +267,8 @@ func TestRotationStatusIsTrue(t *testing.T) {
 	awaitItems(t, c, oneNode, "rotation.paused:ml/db")
 	must(rotations.Resume(ctx, of))
 
-	// The grace period of 600 s must not keep the third repair from finishing.
+	// Each of these calls repairs the failing rotation. The third, Run, must finish without waiting
+	// for the 600 s grace period.
 	for _, repair := range []func(){
 		func() { must(rotations.DryRun(ctx, of)) },
 		func() { must(rotations.Set(ctx, set)) },
@@ -286,7 +290,8 @@ func TestRotationStatusIsTrue(t *testing.T) {
 	awaitState(fsm.RotationIdle)
 	c.Put("ml", "db", "password", "by hand")
 
-	// Revocations still wait for the grace period, but the old value does not.
+	// With RevokeIssued, the revocations wait for the grace period to end, although the old value
+	// is not kept for that period.
 	set.RevokeIssued = true
 	must(rotations.Set(ctx, set))
 	must(rotations.Run(ctx, of))

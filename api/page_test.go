@@ -21,7 +21,8 @@ func TestPagesEndByCountOrByBytes(t *testing.T) {
 	if got := len(first.GetRotations()); got != 3 {
 		t.Fatalf("%d rotations on the first page: %v", got, err)
 	}
-	// The list continues at the same position although the cursor's item is gone.
+	// Pagination resumes at the right position even if the item that the cursor points to has been
+	// deleted.
 	f.check(f.propose("user/alice", &fsm.RotationDelete{Vault: "ml", Path: padded(2, name.MaxPath)}))
 	last, err := f.Engineer.Rotations().List(t.Context(), &hizov1.ListRotationsRequest{After: &first.Next})
 	if got := len(last.GetRotations()); got != 3 || last.GetNext() != "" {

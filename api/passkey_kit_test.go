@@ -75,7 +75,8 @@ func (f webForm) fresh() webForm {
 	return f
 }
 
-// touch gets the passkey challenge for a call, and returns a new form with the key's signature.
+// touch simulates touching a passkey. It makes the call once to get a challenge, and returns a new
+// form that carries the key's signature of that challenge.
 func (f webForm) touch(key *passkeytest.Key, call webCall) webForm {
 	f.c.T.Helper()
 	f = f.fresh()
@@ -112,7 +113,8 @@ func passkeyLink(t testing.TB, by *apitest.Session, user string) string {
 	return code
 }
 
-// endsWith checks that err contains the given text, or is nil if the text is empty.
+// endsWith checks the outcome of a call. If `text` is empty, err must be nil. Otherwise, err's
+// message must contain `text`.
 func endsWith(t testing.TB, what string, err error, text string) {
 	t.Helper()
 	if (err == nil) != (text == "") || err != nil && !strings.Contains(err.Error(), text) {

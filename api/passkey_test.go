@@ -204,8 +204,8 @@ func TestPasskeySignsOneRequest(t *testing.T) {
 	endsWith(t, "late", reveal(late), "has expired")
 }
 
-// signedRecord returns bob's newest allowed record of an action, after checking it as an Auditor
-// would.
+// signedRecord returns the newest audit record in which bob was allowed to perform the action. It
+// first verifies the record, as an Auditor would.
 func signedRecord(t *testing.T, c *apitest.Cluster, action string) *hizov1.AuditRecord {
 	t.Helper()
 	newest := func(action string) *hizov1.AuditRecord {

@@ -38,9 +38,9 @@ func (p *pipelines) rejected(what string, as *apitest.Session, r inject.Request,
 	}
 }
 
-// The test tries each way to decrypt an encrypted variable outside its own pipeline and variable.
-// Each value is first decrypted in the right context, so that only the changed part can cause the
-// rejection.
+// An encrypted variable is bound to one pipeline and one variable name. The test tries each way to
+// decrypt it under a different pipeline or name. Each value is first decrypted in the right
+// context, which shows that the changed context is what causes the rejection.
 func testEncryptedVariablesAreBoundToTheirTarget(t *testing.T, p *pipelines) {
 	ctx := t.Context()
 	fork := p.Workload("ml/fork", "")
@@ -131,7 +131,8 @@ func testEncryptedVariablesAreBoundToTheirTarget(t *testing.T, p *pipelines) {
 		t.Errorf("a name that is none: %v", err)
 	}
 
-	// A valid value is not released if another value in the request is rejected.
+	// If one value in a request is rejected, the valid values in that request are not returned
+	// either.
 	p.rejected("good beside bad", p.train, inject.Request{
 		Pipeline: true, Encrypted: []inject.EncryptedVariable{{Name: "A", Text: a}, {Name: "B", Text: a}},
 	}, denied, elsewhere)
@@ -157,7 +158,8 @@ func testEncryptedVariablesExpire(t *testing.T, p *pipelines) {
 		t.Errorf("for a year: %v", err)
 	}
 
-	// Revoke values by text and by ID. Other values can still be decrypted.
+	// Revoke encrypted variables by ciphertext and by ID. Those that were not revoked can still be
+	// decrypted.
 	a, again := p.encrypt("train", "A", "first"), p.encrypt("train", "A", "second")
 	revoke := func(as *apitest.Session, req *hizov1.RevokeEncryptedVariableRequest) error {
 		req.Vault, req.Name = "ml", "train"
@@ -192,7 +194,8 @@ func testEncryptedVariablesExpire(t *testing.T, p *pipelines) {
 		}
 	}
 
-	// An old pipeline key decrypts values until its deadline, but not afterwards.
+	// After a key rotation, the old pipeline key still decrypts values for KeepSeconds, but not
+	// afterward.
 	old := p.encrypt("train", "A", "to the old key")
 	rotate := func(keep int64) *hizov1.PipelineKeyResponse {
 		t.Helper()
@@ -374,7 +377,7 @@ func testRevocationReachesAllCopies(t *testing.T, p *pipelines) {
 	}
 }
 
-// foreignVariable returns a value that is encrypted to a key that no pipeline has.
+// foreignVariable returns an encrypted variable whose key belongs to no pipeline.
 func foreignVariable(t *testing.T) string {
 	t.Helper()
 	key, err := hybrid.NewKey()
@@ -384,7 +387,7 @@ func foreignVariable(t *testing.T) string {
 	return encryptUntil(t, &encryptedvar.Key{Vault: "ml", Pipeline: "train", Public: key.Public()}, "A", "x", inADay())
 }
 
-// A pipeline's identities can inject the secrets that it references, and no others.
+// The workloads that may run a pipeline can inject only the secrets that the pipeline references.
 func testGrantsOfPipelines(t *testing.T, p *pipelines) {
 	ctx := t.Context()
 	p.Put("ml", "db", "password", "second")
@@ -433,7 +436,8 @@ func testGrantsOfPipelines(t *testing.T, p *pipelines) {
 		"forbidden by policy freeze")
 	must(p.Engineer.Policies().DeletePolicy(ctx, &hizov1.DeletePolicyRequest{Name: "freeze"}))
 
-	// Removing a reference or an identity takes effect as soon as the change commits.
+	// Removing a secret reference or a workload from a pipeline takes effect as soon as the change
+	// commits.
 	must(p.Engineer.Pipelines().SetVariables(ctx, &hizov1.SetVariablesRequest{
 		Vault: "ml", Name: "train", Unset: []string{"DB_PASSWORD"},
 	}))
@@ -550,9 +554,9 @@ func testOwnersGrantNothing(t *testing.T, p *pipelines) {
 	}
 }
 
-// No denylist can cover all environment variables that make an interpreter, build tool or library
-// run other code. So only a SecurityEngineer may add a variable name, and a PipelineOwner may only
-// change its value.
+// Many environment variables can make an interpreter, build tool or library run other code, and no
+// denylist can cover them all. Therefore only a SecurityEngineer may add a variable to a pipeline.
+// A PipelineOwner may only change the value of an existing variable.
 func testNewNamesAreGrants(t *testing.T, p *pipelines) {
 	ctx := t.Context()
 	const denied = hizov1.ReasonPermissionDenied
@@ -586,8 +590,9 @@ func testNewNamesAreGrants(t *testing.T, p *pipelines) {
 	}
 	rejected("a name that was removed", p.set(p.owner, "train", "API_KEY"), denied, "adds a variable")
 
-	// The variable is removed after a PipelineOwner's change to it was authorized. The change would
-	// now add a new variable, so it must be denied.
+	// Simulate a race: remove the variable after a PipelineOwner's update to it has been
+	// authorized, but before the update commits. The update would now add a new variable, so it
+	// must be denied.
 	var once sync.Once
 	change := New(func(
 		ctx context.Context, cmd fsm.Command, propose func(context.Context, fsm.Command) (fsm.Result, error),
@@ -608,8 +613,8 @@ func testNewNamesAreGrants(t *testing.T, p *pipelines) {
 
 func errorOf[T any](_ T, err error) error { return err }
 
-// Nothing is released if access is revoked after a request is authorized, but before its audit
-// record is applied.
+// A request returns no secret values if access is revoked between the request's authorization and
+// the moment its audit record is applied.
 func testWhatCommittedInBetweenCounts(t *testing.T, p *pipelines) {
 	ctx := t.Context()
 	pipelines := p.Engineer.Pipelines()

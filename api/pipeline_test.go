@@ -36,7 +36,8 @@ func startPipelines(t *testing.T) *pipelines {
 	p := &pipelines{t: t}
 	c := apitest.Start(t, apitest.Options{
 		Wrap: func(_ string, n api.Node) api.Node { return &faulty{Node: n, fault: &p.fault} },
-		// The tests expect one record for each denial. Above the rate limit, denials are only counted.
+		// Raise the rate limit on denials, because the tests expect an audit record for each
+		// denial. Denials above the limit would only increment a counter.
 		Limits: api.Limits{Rates: ratelimit.Config{Denials: limit.Rate{Every: 1, Burst: 1 << 20}}},
 	})
 	p.Cluster = c

@@ -115,7 +115,8 @@ func testGrantsOfPeopleEnd(t *testing.T, p *pipelines) {
 	p.ok(err)
 	p.ok(errorOf(stream.Recv()))
 
-	// Revoke the user's grant after a run is authorized, but before its audit record commits.
+	// Revoke the user's permission to run the pipeline after the request is authorized, but before
+	// its audit record commits.
 	var once sync.Once
 	p.fault.Store(new(New(func(
 		ctx context.Context, cmd fsm.Command, propose func(context.Context, fsm.Command) (fsm.Result, error),

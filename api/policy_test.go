@@ -74,7 +74,7 @@ func TestPolicies(t *testing.T) {
 		!strings.Contains(strings.Join(out.GetMissing(), " "), "does not exist") {
 		t.Errorf("nobody: %v %s", out, r)
 	}
-	// If one of two references is not granted, neither is released.
+	// If a request has two references and only one is permitted, neither value is returned.
 	_, err = train.Secrets().Inject(ctx, &hizov1.InjectRequest{
 		Refs: []*hizov1.InjectRequest_Ref{
 			{Vault: "ml", Path: "db/main", Field: "password"}, {Vault: "ml", Path: "db/other", Field: "password"},

@@ -8,8 +8,9 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// A policy that can't do what it appears to do is rejected or stored with a warning. Both name the
-// command that works. A policy that does what it says gets no warning.
+// A misleading policy, which would not have the effect that it appears to have, is either rejected
+// or stored with a warning. The error or warning names the command to use instead. Other policies
+// get no warning.
 func TestPolicyWithoutItsApparentEffect(t *testing.T) {
 	t.Parallel()
 	c := apitest.StartAny(t, apitest.Options{})

@@ -50,8 +50,8 @@ func (f *faulty) ProposeAfter(ctx context.Context, cmd fsm.Command, enqueued fun
 	return f.Node.ProposeAfter(ctx, cmd, enqueued)
 }
 
-// Promise 1 in chaos/README.md: nothing is released without an audit record. If writing the record
-// fails in any way, the client gets neither a value nor the authorization decision.
+// Promise 1 in chaos/README.md: no secret value is returned without an audit record. If writing the
+// record fails in any way, the client gets neither a value nor the authorization decision.
 func TestNothingLeavesUnrecorded(t *testing.T) {
 	t.Parallel()
 	var wrong atomic.Pointer[New]
@@ -436,8 +436,8 @@ func TestWhoRevealsAndWhoInjects(t *testing.T) {
 	}
 }
 
-// A retry of an applied request gets the same response, even if the current state would reject the
-// request.
+// Retrying a request that was already applied returns the original response, even if the request
+// would be rejected in the current state.
 func TestRetriesOfWhatIsDone(t *testing.T) {
 	t.Parallel()
 	p := startPipelines(t)

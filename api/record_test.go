@@ -15,7 +15,8 @@ import (
 
 var digests = regexp.MustCompile(` (id|sha256):[0-9a-f]+`)
 
-// Each subject of a denied or failed call gets an audit record with its own outcome.
+// If a denied or failed call involves several objects, each object gets its own audit record with
+// its own outcome.
 func TestDenialsAreAudited(t *testing.T) {
 	t.Parallel()
 	p := startPipelines(t)

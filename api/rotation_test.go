@@ -90,9 +90,10 @@ func TestTargetsGetOnlyWhatTheCallerMayReveal(t *testing.T) {
 	}
 }
 
-// TestRetirementWaits follows a rotation through a watch, as a job does. The old value is retired
-// when the job acknowledges the new value or when the deadline passes, and the audit record says
-// which happened. The leader is killed during the wait.
+// TestRetirementWaits observes a secret rotation through a watch, as a job does. The old value must
+// be retired when the job acknowledges the new value or when the deadline passes. The audit record
+// must say which of the two happened. The test kills the leader while the rotation is waiting for
+// the job.
 func TestRetirementWaits(t *testing.T) {
 	t.Parallel()
 	clock := &clustertest.Clock{}

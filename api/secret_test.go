@@ -180,7 +180,8 @@ func TestConcurrentPutsToOnePath(t *testing.T) {
 	}
 }
 
-// Stored grants without a valid MAC, as after an offline edit of a disk, grant nothing.
+// A stored permission without a valid MAC, such as one forged by editing a node's disk offline,
+// gives no access.
 func TestForgedStateGrantsNothing(t *testing.T) {
 	t.Parallel()
 	c := apitest.StartAny(t, apitest.Options{})

@@ -117,7 +117,7 @@ func TestLargeUnauthenticatedResponsesAreCharged_Slow(t *testing.T) {
 	}
 }
 
-// denialRecords returns the number of audit records that deny the principal.
+// denialRecords returns the number of audit records for denied requests of the principal.
 func denialRecords(t *testing.T, c *apitest.Cluster, principal string) (n int) {
 	t.Helper()
 	store := c.Leader().Store()

@@ -28,8 +28,8 @@ func followers(c *apitest.Cluster) (leader *clustertest.Node, others []*clustert
 	return leader, others
 }
 
-// A single call to a follower succeeds during a failover. The follower holds the call until a new
-// leader is elected, even while it still believes in the dead leader.
+// A call to a follower during a failover succeeds without a retry. The follower holds the call
+// until a new leader is elected, even if it has not yet noticed that the old leader is dead.
 func TestFollowersHoldCallsDuringAnElection(t *testing.T) {
 	t.Parallel()
 	c := apitest.Start(t, apitest.Options{Limits: api.Limits{Wait: 20 * time.Second}})
@@ -61,7 +61,8 @@ func TestHeldCallsAreBounded(t *testing.T) {
 	c := apitest.Start(t, apitest.Options{Limits: api.Limits{Wait: 50 * time.Millisecond, Waits: 1}})
 	leader, others := followers(c)
 	users := hizov1.NewAuthServiceClient(dial(t, c, others[0].ID))
-	// The client wrongly reports the leader as gone: the response still names that leader.
+	// The client wrongly reports that the leader is unreachable. The response must still name that
+	// leader.
 	ctx := metadata.AppendToOutgoingContext(bearer(t.Context(), c.Engineer.Token), hizov1.MetaLeaderGone,
 		c.Addr(leader.ID))
 	var wg sync.WaitGroup
@@ -83,9 +84,9 @@ type young struct {
 
 func (y *young) TermBegun() bool { return !y.is.Load() && y.Node.TermBegun() }
 
-// When a new leader's term starts, it may not yet have applied a token that was issued just before
-// the failover. It must then report that it is not the leader yet, instead of rejecting the token
-// as invalid. Calls wait until it has caught up.
+// A newly elected leader may not yet have applied the log entry for a token that was issued just
+// before the failover. It must not reject that token as invalid. Instead it reports that it is not
+// the leader yet, and calls wait until it has caught up.
 func TestTokensAreJudgedByWholeStatesOnly(t *testing.T) {
 	t.Parallel()
 	var is atomic.Bool

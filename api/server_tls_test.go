@@ -93,8 +93,8 @@ func servedKey(t *testing.T, c *apitest.Cluster, n *clustertest.Node) [32]byte {
 	return transport.Fingerprint(conn.ConnectionState().PeerCertificates[0].PublicKey)
 }
 
-// knock performs a TLS handshake on a node's peer port with an unknown key, waits for the response,
-// and returns the fingerprint of the node's key.
+// knock performs a TLS handshake on a node's peer port, using a client key that the node does not
+// know. It waits for the response, and returns the fingerprint of the node's key.
 func knock(t *testing.T, n *clustertest.Node, protos ...string) [32]byte {
 	t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
@@ -142,8 +142,9 @@ func TestUnauthenticatedClientsCauseNoHSMWork(t *testing.T) {
 				}
 			},
 		} {
-			// The leader checks its HSM once a second, and occasionally signs a checkpoint. So
-			// allow one HSM call per full second, and use the round with the fewest calls.
+			// The leader also uses its HSM in the background: for a health check once a second, and
+			// occasionally to sign a checkpoint. To exclude those calls, discount one HSM call per
+			// full second, and use the round with the fewest calls.
 			least := int64(1 << 20)
 			for round := 0; round < 16 && least > 0; round++ {
 				start := time.Now()
@@ -290,7 +291,8 @@ func TestFollowerLearnsOfLogins(t *testing.T) {
 	}
 }
 
-// newClient runs the i-th short-lived client, from connecting to closing.
+// newClient is a function that runs one short-lived client: it connects, makes a call and closes. i
+// is the client's index.
 type newClient func(ctx context.Context, c *apitest.Cluster, i int) error
 
 // withToken is a client that already has a token, and knows one node's address.
@@ -316,9 +318,9 @@ func withLogin(ctx context.Context, c *apitest.Cluster, _ int) error {
 	return err
 }
 
-// newClients starts a cluster, and runs count new clients from one address, eight at a time and
-// started at least pause apart. Each client makes one call. It returns the clients' sorted
-// latencies and the total time.
+// newClients starts a cluster, and runs `count` short-lived clients from one IP address. At most
+// eight run at a time, and their starts are at least `pause` apart. Each client makes one call.
+// newClients returns the clients' sorted latencies and the total time.
 func newClients(
 	t testing.TB, tokens *slowTokens, count int, pause time.Duration, call newClient,
 ) (each []time.Duration, all time.Duration) {
@@ -346,8 +348,8 @@ func newClients(
 	return each, time.Since(began)
 }
 
-// All clients are redirected to the leader. Together they need twice as much CPU time as the leader
-// allows in one burst to a network from which nobody has logged in recently.
+// All clients are redirected to the leader. Their total CPU cost is twice the leader's burst budget
+// for a network with no recent login.
 func TestThousandConnectionsAMinuteOnSlowTokens_Slow(t *testing.T) {
 	t.Parallel()
 	tokens := &slowTokens{takes: 100 * time.Millisecond}

@@ -37,8 +37,8 @@ func openStream(ctx context.Context, conn *grpc.ClientConn, method string, reque
 	return stream, stream.RecvMsg(new([]byte))
 }
 
-// Every streaming method that the server has registered needs a slot, by every protocol. Package
-// web tests the streams of the web UI.
+// Every registered streaming method is subject to the limit on open streams, regardless of
+// protocol. The streams of the web UI are tested in package web.
 func TestEveryStreamHoldsASlot(t *testing.T) {
 	t.Parallel()
 	c := apitest.Start(t, alone(api.Limits{OpenStreams: 4})) // one for each principal
@@ -64,7 +64,8 @@ func TestEveryStreamHoldsASlot(t *testing.T) {
 			}
 			continue
 		}
-		// Health checks and reflection count as unauthenticated, even with a token.
+		// Health checks and reflection are limited as unauthenticated calls, even if they carry a
+		// token.
 		var request []byte
 		if strings.Contains(method, "reflection") {
 			request = []byte{7<<3 | 2, 0} // list_services
@@ -81,7 +82,8 @@ func TestEveryStreamHoldsASlot(t *testing.T) {
 	}
 }
 
-// A principal that holds all slots of a kind of stream loses its oldest to another principal.
+// If one principal has used up the limit for a kind of stream, its oldest stream is closed when
+// another principal opens one.
 func TestNoPrincipalLocksOthersOutOfStreams(t *testing.T) {
 	t.Parallel()
 	c := apitest.Start(t, alone(api.Limits{Watchers: 2, Tails: 2}))
@@ -114,7 +116,8 @@ func TestNoPrincipalLocksOthersOutOfStreams(t *testing.T) {
 	}
 }
 
-// While a principal's one slot is taken by a sink test, its other probes are rejected.
+// Calls that contact another server (probes) share one concurrency limit, here one per principal.
+// While a principal's sink test is running, its other probes are rejected.
 func TestProbesShareTheirSlots(t *testing.T) {
 	t.Parallel()
 	entered := make(chan struct{}, 2)
@@ -152,8 +155,9 @@ func TestProbesShareTheirSlots(t *testing.T) {
 	}
 }
 
-// The limit on password guesses does not count a repeated request ID, so such a request must not
-// compute a hash. The test detects a hash by its memory, and therefore runs alone.
+// A request with a repeated request ID is not charged to the rate limit on password guesses, so it
+// must not hash a password. The test detects hashing by its memory use, and therefore does not run
+// in parallel.
 func TestRepeatedRequestIDHashesNoPassword(t *testing.T) {
 	const hashKiB = 8 << 10
 	opts := alone(api.Limits{})

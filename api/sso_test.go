@@ -31,7 +31,8 @@ func newSSOFixture(t *testing.T) *ssoFixture {
 	return w
 }
 
-// settings returns the provider's settings, and prepares the provider for their check.
+// settings returns a request that configures the fake provider. It also prepares the provider's
+// response to the check that PutProvider performs.
 func (w *ssoFixture) settings() *hizov1.PutProviderRequest {
 	w.idp.ReplyDeviceCode(300)
 	return &hizov1.PutProviderRequest{ClientSecret: "client-s3cret", Provider: &hizov1.SSOProvider{
@@ -124,7 +125,8 @@ func TestSSOLogsInBoundUsersOnly(t *testing.T) {
 	w.idp = first
 	must(alice.SSO().PutProvider(ctx, w.settings()))
 
-	// the account counts as a grant by carol, because she knew the link that bound it
+	// The account binding is listed as a grant by carol, because she knew the one-time link that
+	// created the binding.
 	w.ends(must(w.login("b2", "")), func() {
 		made := must(alice.Identities().ListGrants(ctx, &hizov1.ListGrantsRequest{Principal: "carol"})).GetGrants()
 		must(alice.Identities().RevokeGrant(ctx, &hizov1.RevokeGrantRequest{User: "carol", Grant: made[0].GetName()}))

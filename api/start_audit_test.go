@@ -13,7 +13,8 @@ import (
 	"github.com/hizo/hizo/cluster/sink"
 )
 
-// A start is one audit record, in which every reader finds each secret and its version.
+// A Start call writes a single audit record. Every way of reading the audit log shows each
+// delivered secret and its version from that record.
 func TestEveryReaderSeesTheValuesOfAStart(t *testing.T) {
 	l := newSinkLab(t, clustertest.Options{Development: true})
 	ctx, log := t.Context(), l.Engineer.Audit()
@@ -32,7 +33,8 @@ func TestEveryReaderSeesTheValuesOfAStart(t *testing.T) {
 	older, seq := logins[1].Sequence, logins[0].Sequence
 	versions := map[string]uint32{"ml/a": 1, "ml/b": 2}
 
-	// A page has all rows of a record, even beyond its limit.
+	// One audit record can produce several rows. A page contains all rows of a record, even if that
+	// exceeds the page limit.
 	query := &hizov1.SearchRequest{Principal: principal, Limit: 1}
 	for _, want := range []uint64{seq, older} {
 		page := must(log.Search(ctx, query))

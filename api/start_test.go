@@ -26,8 +26,9 @@ import (
 	"github.com/hizo/hizo/transport/limit"
 )
 
-// starts is a cluster on which each test gets a workload of its own, with an issuer, a binding and
-// a pipeline of the same name. The pipeline has the variables A and B.
+// starts is a cluster fixture for tests of the Start RPC. Each test gets its own workload, and an
+// issuer, a binding and a pipeline with the same name as the workload. The pipeline has the
+// variables A and B.
 type starts struct {
 	*pipelines
 	idp  *issuertest.Issuer
@@ -81,7 +82,8 @@ func (s *starts) secretID(uses uint32) *hizov1.LoginWorkloadRequest {
 	return &hizov1.LoginWorkloadRequest{Workload: "ml/" + s.name, SecretId: id.GetSecretId(), ClientKey: apitest.ClientKey()}
 }
 
-// jobCredentials lists the kinds of credential. Each function returns a start without values.
+// jobCredentials lists the kinds of credential that a job can log in with. Each `make` function
+// returns a StartRequest that has a credential but requests no values.
 var jobCredentials = []struct {
 	name    string
 	oneTime bool
@@ -101,7 +103,7 @@ var jobCredentials = []struct {
 	}},
 }
 
-// starting is an inject.Injector that sends each request as a start.
+// starting is an inject.Injector that sends each request through the Start RPC.
 type starting struct {
 	*client.Client
 	start *hizov1.StartRequest
@@ -132,7 +134,8 @@ func startJob(ctx context.Context, c *client.Client, req *hizov1.StartRequest) (
 	return job.login, nil
 }
 
-// intercept lets f handle the first command of the workload that has a body.
+// intercept routes the workload's next Raft command with a non-nil Body through f. It does so only
+// once.
 func (s *starts) intercept(f New) {
 	var done atomic.Bool
 	s.fault.Store(new(New(func(ctx context.Context, cmd fsm.Command, propose proposeFunc) (fsm.Result, error) {
@@ -199,7 +202,8 @@ func TestStart(t *testing.T) {
 			})
 			ctx := client.WithRequestID(t.Context(), client.NewRequestID())
 			must(startJob(ctx, s.Client(), req))
-			// Each start has another execution key, as that of a thief would.
+			// Each replay uses a different execution key, as an attacker with a stolen request
+			// would.
 			for what, ctx := range map[string]context.Context{"a new": t.Context(), "the same": ctx} {
 				if _, err := startJob(ctx, s.Client(), req); credential.oneTime && err == nil {
 					t.Errorf("a replay with %s request ID succeeded", what)
@@ -223,7 +227,8 @@ func TestStart(t *testing.T) {
 			must(startJob(t.Context(), s.Client(), req))
 		})
 
-		// Guarantee 2: whatever commits between the decision and the start's own command counts.
+		// Guarantee 2: a revocation takes effect even if it commits after Start was authorized, but
+		// before Start's own command commits.
 		revocations := map[string]func(ctx context.Context) error{
 			"workload disabled": func(ctx context.Context) error {
 				return errOnly(s.Engineer.Identities().DisableWorkload(ctx, &hizov1.DisableRequest{Name: "ml/" + s.name}))
@@ -344,7 +349,8 @@ func TestOnlyFailedLoginsCountAgainstAnAddress(t *testing.T) {
 		t.Errorf("a start beyond the limit of its principal: %v", err)
 	}
 
-	// A used credential is a failure, so whoever has found one can't exhaust its principal's limit.
+	// Reusing a spent credential is treated as a failed login. So someone who finds a spent
+	// credential cannot exhaust its principal's rate limit.
 	s.renew(t)
 	id := s.secretID(0)
 	must(cl.Auth().LoginWorkload(ctx, id))
@@ -356,7 +362,8 @@ func TestOnlyFailedLoginsCountAgainstAnAddress(t *testing.T) {
 	}
 }
 
-// firstByteOnly ends a TLS handshake as soon as the server has sent anything.
+// firstByteOnly is a net.Conn that aborts the TLS handshake as soon as the server has sent
+// anything.
 type firstByteOnly struct{ net.Conn }
 
 func (c firstByteOnly) Read(p []byte) (int, error) {
@@ -364,8 +371,8 @@ func (c firstByteOnly) Read(p []byte) (int, error) {
 	return 0, io.ErrNoProgress
 }
 
-// stallJobs opens connections that send a job's ClientHello and nothing more. Each then holds the
-// queue's only turn for half a second.
+// stallJobs opens n connections that send a job's ClientHello and nothing more. The server's queue
+// admits one job at a time, so each connection blocks the queue for half a second.
 func stallJobs(t *testing.T, addr string, n int) {
 	for range n {
 		conn := must(net.Dial("tcp", addr))
@@ -381,7 +388,7 @@ func TestJobsWaitInTheQueueAndOperatorsDoNot_Slow(t *testing.T) {
 	leader, ctx := s.Addr(s.Leader().ID), t.Context()
 	reqs := []*hizov1.StartRequest{jobCredentials[3].make(s), jobCredentials[3].make(s)}
 	reqs[1].IssueToken = true // this job uses gRPC
-	// The wait is longer than every timeout of the client and of the handshake.
+	// The stalled connections make the jobs wait for longer than any client or handshake timeout.
 	stallJobs(t, leader, 16)
 	var jobs sync.WaitGroup
 	var started atomic.Int32
@@ -420,7 +427,8 @@ func TestJobLeavesANodeThatHangsWhileItIsQueued(t *testing.T) {
 		}
 	}()
 	for _, overGRPC := range []bool{false, true} {
-		// Only the missing notices can make this client move on: all its timeouts outlast the test.
+		// All of this client's timeouts are longer than the test. So it can fail over only by
+		// noticing that the hung node sends no queue notices.
 		cl := must(client.New(client.Config{
 			Addrs: append([]string{hung.Addr().String()}, s.Addrs()...), CA: s.CA,
 			Timeout: time.Hour, ConnectTimeout: time.Hour, QueueTimeout: time.Hour,

@@ -26,8 +26,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// groupFixture is a cluster that admits the group "staff". Its pipeline ml/train has the variable
-// A.
+// groupFixture is a cluster that lets members of the SSO group "staff" log in, and creates their
+// users automatically. Its pipeline ml/train has the variable A.
 type groupFixture struct {
 	*ssoFixture
 	clock   *clustertest.Clock
@@ -176,7 +176,8 @@ func TestGroupsAdmitUsers(t *testing.T) {
 	w.rejected("in no admitted group", login("x", "Staff", "/staff", "staff/a"))
 	w.rejected("--groups-claim", login("x"))
 
-	// The name at the provider never selects an existing user, not even an admitted one.
+	// The username at the provider never maps a login to an existing user, not even to a user that
+	// was created automatically.
 	first := w.member("alice")
 	seen := []string{w.Engineer.Principal, first.Principal}
 	for i, username := range []string{
@@ -200,7 +201,7 @@ func TestGroupsAdmitUsers(t *testing.T) {
 	w.rejected("in no admitted group", login("alice", "other"))
 	must(0, login("alice", "staff"))
 
-	// A disabled user stays out, also after the account was unbound.
+	// A disabled user cannot log in, even after the account has been unbound.
 	user := first.Principal[5:]
 	must(w.Engineer.Identities().DisableUser(ctx, &hizov1.DisableRequest{Name: user}))
 	w.rejected(hizov1.ReasonUnauthenticated, errorOf(first.Auth().WhoAmI(ctx, &hizov1.WhoAmIRequest{})))
@@ -208,7 +209,8 @@ func TestGroupsAdmitUsers(t *testing.T) {
 	must(w.Engineer.SSO().Unbind(ctx, &hizov1.UnbindRequest{User: user}))
 	w.rejected("bound to no enabled user", login("alice", "staff"))
 
-	// After a link has bound the account, it needs no admitted group.
+	// Once a one-time link has bound the account to a user, the account can log in without being in
+	// an admitted group.
 	must(w.Engineer.Identities().DisableUser(ctx, &hizov1.DisableRequest{Name: user, Enable: true}))
 	must(w.logIn(w.link(w.Engineer, user, true), map[string]any{"sub": "alice"}))
 	must(0, login("alice"))
@@ -245,7 +247,8 @@ func TestGroupsHoldRolesInAVault(t *testing.T) {
 	w.rejected(hizov1.ReasonPermissionDenied,
 		errorOf(erin.Secrets().Reveal(ctx, &hizov1.RevealRequest{Vault: "a", Path: "new", Reason: "test"})))
 
-	// No credential that the member can get keeps the groups for longer.
+	// The member cannot obtain any credential that extends the group memberships beyond the
+	// lifetime of the SSO login.
 	user := erin.Principal[5:]
 	renewed := must(erin.Auth().Renew(ctx, &hizov1.RenewRequest{TtlSeconds: 24 * 3600}))
 	if left := time.Unix(renewed.GetExpiresUnix(), 0).Sub(w.clock.Now()); left > 8*time.Hour {
@@ -262,7 +265,7 @@ func TestGroupsHoldRolesInAVault(t *testing.T) {
 	must(w.Engineer.Identities().SetPassword(ctx, password))
 	w.rejected(hizov1.ReasonPermissionDenied, w.put(w.Login(user), "a"))
 
-	// A group that was not needed is not recorded.
+	// The audit record names a group only if the access depended on that group.
 	w.Grant("Writer", user, "a")
 	must(0, w.put(w.member("erin", "writers"), "a"))
 	if detail := w.lastRecord(erin.Principal, "put").GetDetail(); strings.Contains(detail, "group") {
@@ -375,7 +378,7 @@ func TestGroupsLoseAccessAtOnce_Slow(t *testing.T) {
 		}
 	}
 
-	// This login of the same person has another group, and must keep its access.
+	// The same person also logs in with a different group. That second login must keep its access.
 	w.allow("group/other", true)
 	other := w.member("erin", "other")
 	otherConsumes, otherLeases := consume(other, "a"), issue(other)
@@ -424,7 +427,8 @@ func TestGroupsLoseAccessAtOnce_Slow(t *testing.T) {
 	w.Await("the end of a consumer whose login has expired", func() bool { return !consumes() })
 }
 
-// Lena makes bob a SecurityEngineer of her vault. That must not end his login for another team.
+// Lena makes bob a SecurityEngineer of her vault. That must not invalidate the device code login
+// that bob uses for another team.
 func TestPath08_VaultRoleKeepsDeviceLogin(t *testing.T) {
 	t.Parallel()
 	w, ctx := newGroupFixture(t, 1), t.Context()

@@ -138,8 +138,9 @@ func (n *netTeams) disallow(vault string, entries ...string) error {
 	return errorOf(n.Engineer.Vaults().Delegate(n.ctx, &hizov1.DelegateRequest{Name: vault, Disallow: entries}))
 }
 
-// emptyAllowlist bypasses the API, which would notice that settings break. The same state results
-// if `delegate` races with a new setting, or if a name resolves to another address.
+// emptyAllowlist empties a vault's allowlist with a direct Raft command, because the API would
+// reject a change that breaks existing settings. In production, the same state can arise if
+// `delegate` races with a new setting, or if a host name starts resolving to another address.
 func (n *netTeams) emptyAllowlist(vault string) {
 	d := fsm.Delegation{Vault: vault, Quota: 10}
 	cl, _ := n.Leader().Store().Cluster()
@@ -169,7 +170,7 @@ func (n *netTeams) issue(who *apitest.Session, role, upstream string) (*hizov1.L
 	return out.GetLease(), err
 }
 
-// wantLeases checks a list, which it reads one lease at a time.
+// wantLeases lists leases with a page size of one, and checks that the result equals `leases`.
 func (n *netTeams) wantLeases(who *apitest.Session, req *hizov1.ListLeasesRequest, leases ...*hizov1.Lease) {
 	n.t.Helper()
 	var got, want []string
@@ -226,7 +227,8 @@ func TestPath10_AdminSecretIsInTheSameVault(t *testing.T) {
 		t.Errorf("the state machine returns %v", result.Code)
 	}
 
-	// The leader compares an account only with the administrators of the same vault.
+	// When the leader checks whether a rotated account is an admin account, it considers only the
+	// admin secrets of the same vault.
 	must(0, n.allow("b", "127.0.0.1:1"))
 	must(0, n.setRotation(n.bert, "b/db", "redis", "host=127.0.0.1:1 admin=b/admin"))
 	must(0, n.putRole(n.bert, "b/db", "redis", "b/admin", "host=127.0.0.1:1 rules=+get"))
@@ -502,7 +504,7 @@ func TestPath16_RemovingAShareEndsItsBrokers(t *testing.T) {
 	must(0, register("db"))
 	n.fails(register("admin"), hizov1.ReasonPermissionDenied)
 
-	// The giving team cannot revoke the tokens of the receiving team's workload.
+	// The team that shares the upstream cannot revoke the tokens of the other team's workload.
 	must(n.bert.Rotations().Run(n.ctx, &hizov1.RotationRequest{Vault: "b", Path: "db"}))
 	n.Await("the rotation", func() bool { return len(n.Leader().Store().RotationHistory("b", "db")) == 1 })
 	broker := upstreams.New(job.Client, name.Upstream{Vault: "b", Name: "db"}, "run")

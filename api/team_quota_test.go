@@ -86,8 +86,8 @@ func quotaConsume(ctx context.Context, as *apitest.Session, id, vault string) er
 	return err
 }
 
-// Ten workloads of one team try to take all consumers, and its lead tries to take all key
-// generations.
+// Ten workloads of one team try to use up the cluster's limit on consumers. The team's lead tries
+// to use up the limit on key generations.
 func TestPath18_QuotaOfStoredObjects(t *testing.T) {
 	t.Parallel()
 	q, ctx := startQuotaTeams(t, api.Limits{}), t.Context()
@@ -108,7 +108,7 @@ func TestPath18_QuotaOfStoredObjects(t *testing.T) {
 	}
 	q.ok(nil, quotaConsume(ctx, q.job("b/other"), "first", "b"))
 
-	// A user's run counts against the pipeline's vault.
+	// When a user runs a pipeline, the usage is charged to the quota of the pipeline's vault.
 	q.ok(q.lena.Pipelines().CreatePipeline(ctx, &hizov1.CreatePipelineRequest{Vault: "a", Name: "p"}))
 	q.ok(q.lena.Pipelines().SetVariables(ctx, &hizov1.SetVariablesRequest{
 		Vault: "a", Name: "p", Set: []*hizov1.PipelineVariable{{Name: "DB", Reference: "hizo://b/db#password"}},
@@ -167,13 +167,15 @@ func TestQuotaOfRequests(t *testing.T) {
 		return n
 	}
 
-	// Outsiders use nothing, whether they are denied or have a cluster-wide role.
+	// Requests from outside the team do not consume the vault's rate limit, whether they are denied
+	// or allowed by a cluster-wide role.
 	for _, as := range []*apitest.Session{q.bert, q.User("no-roles"), q.Engineer} {
 		for range 45 {
 			_ = reveal(as, "a")
 		}
 	}
-	// The jobs count together, also for a shared secret, and leave a tenth to the people.
+	// A vault's jobs share one rate limit, even when they use another vault's shared secret. A
+	// tenth of the limit is reserved for users.
 	if n := untilRejected(func(i int) error { return quotaConsume(ctx, jobs[i%2], "id", "b") }); n != 34 {
 		t.Errorf("the jobs made %d requests", n)
 	}
@@ -189,7 +191,8 @@ func TestQuotaOfRequests(t *testing.T) {
 		Workload: "a/one", SecretId: id.GetSecretId(), ClientKey: apitest.ClientKey(),
 	})
 	q.wantExceeded(err, "0 requests per second")
-	// An agent keeps its values unless it sees the denial.
+	// A denied job must get PERMISSION_DENIED instead of a rate limit error, because an agent
+	// discards its values only when it sees a denial.
 	if err := reveal(jobs[0], "a"); apitest.Reason(err) != hizov1.ReasonPermissionDenied {
 		t.Errorf("a denied job gets: %v", err)
 	}

@@ -81,8 +81,9 @@ func watchOf(vault, path string) *hizov1.WatchRequest {
 	return &hizov1.WatchRequest{Filters: []*hizov1.WatchRequest_Filter{{Vault: vault, Path: path, Prefix: path == ""}}}
 }
 
-// A team's audit queries give the same results before and after another team's objects exist and are
-// used. The names in the team's vaults can be mistaken for those of principals.
+// A team's audit queries return the same results before and after another team creates and uses its
+// own objects. The team's vault is named "workload", so that the names of its objects look like
+// principal names.
 func TestAuditQueriesOfATeam(t *testing.T) {
 	t.Parallel()
 	const own = "workload"
@@ -143,13 +144,15 @@ func TestAuditQueriesOfATeam(t *testing.T) {
 	has(fmt.Sprint(lena.Audit().Search(ctx, &hizov1.SearchRequest{})), "permission denied")
 	has(fmt.Sprint(lena.Audit().What(ctx, &hizov1.WhatRequest{Principal: train, Claim: "a=b"})), "permission denied")
 
-	// Both teams see the use of a shared value. Only its own team sees what became of it.
+	// Both teams see that the workload received the shared value. Only the team that owns the
+	// secret sees what happened to the value afterward, such as being replaced.
 	c.Share("hizo://b/db", own)
 	c.run(c.job(own+"/eval", "hizo://b/db#password"))
 	has(fmt.Sprint(bert.Audit().Who(ctx, &hizov1.WhoRequest{Resource: "b/db", Principal: "workload/" + own + "/eval"})),
 		"inject", "!detail")
 	used := what("workload/" + own + "/eval")
-	// A team sees what its pipelines gave to a user, but not what the user got elsewhere.
+	// A team sees the values that a user received through the team's pipelines, but not those that
+	// the user received elsewhere.
 	for _, pipeline := range []string{"b/job", own + "/eval"} {
 		vault, rest, _ := strings.Cut(pipeline, "/")
 		must(c.Engineer.Pipelines().SetUsers(ctx, &hizov1.SetUsersRequest{Vault: vault, Name: rest, Users: []string{"bert"}}))
@@ -244,8 +247,8 @@ func TestFindShowsAWriterItsFolders(t *testing.T) {
 	}
 }
 
-// On every node, a watch ends or resyncs when it loses access through a share or a role in a vault.
-// No other change is needed to wake it.
+// On every node, a watch closes or resyncs when a share or a vault role that gave it access is
+// removed. The removal alone is enough to wake the watch.
 func TestPath16_WatchesEndWithTheShareOrRole(t *testing.T) {
 	t.Parallel()
 	c, ctx := startNeighbors(t, 0), t.Context()
@@ -282,7 +285,7 @@ func TestPath16_WatchesEndWithTheShareOrRole(t *testing.T) {
 			streams = append(streams, c.stream(w.ctx, w.as, n.ID, w.req))
 		}
 	}
-	// The share of a whole vault does not cover the names of its pipelines.
+	// Sharing a whole vault does not reveal the names of its pipelines.
 	must(c.Engineer.Pipelines().CreatePipeline(ctx, &hizov1.CreatePipelineRequest{Vault: "whole", Name: "private"}))
 	c.Put("whole", "db", "password", "x")
 	for i, stream := range streams {
@@ -308,8 +311,8 @@ func TestPath16_WatchesEndWithTheShareOrRole(t *testing.T) {
 	check(true)
 }
 
-// A watch of the injectable secrets follows the shares that concern it, and nothing else of the
-// other vault.
+// A watch of the injectable secrets reacts to changes of the shares that affect its caller. It
+// ignores all other changes in the sharing vault.
 func TestInjectableWatchFollowsShares(t *testing.T) {
 	t.Parallel()
 	c := startNeighbors(t, 1)
@@ -398,7 +401,8 @@ func TestPath16_ConsumersStopDelayingARotation(t *testing.T) {
 	await(fsm.RotationIdle, 0)
 }
 
-// A lead chooses the names of groups, and others paste the suggested commands into a shell.
+// A team lead chooses group names, and other people paste the suggested commands into a shell. So
+// the commands must quote those names.
 func TestSuggestedCommandsQuoteGroups(t *testing.T) {
 	t.Parallel()
 	c, ctx := startNeighbors(t, 1), t.Context()

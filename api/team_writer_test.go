@@ -29,7 +29,8 @@ type writerCluster struct {
 	*apitest.Cluster
 	ctx    context.Context
 	writer *apitest.Session
-	// meanwhile, if set, runs between each decision about the Writer's change and its commit.
+	// meanwhile, if set, runs after each of the Writer's changes is authorized and before that
+	// change commits.
 	meanwhile atomic.Pointer[func()]
 }
 
@@ -92,7 +93,8 @@ func (c *writerCluster) refer(pipeline, reference string) error {
 	return err
 }
 
-// changes returns a call for each method that changes the secret a/PATH. New versions get `field`.
+// changes returns a call for each method that changes the secret a/PATH. Calls that create a
+// version set the field named `field`.
 func (c *writerCluster) changes(as *apitest.Session, path, field string) map[string]func() error {
 	s, fields := as.Secrets(), map[string][]byte{field: []byte("new")}
 	versions := &hizov1.ChangeVersionsRequest{Vault: "a", Path: path, Versions: []uint32{1}}
@@ -157,7 +159,8 @@ func TestWriterCannotChangeWhatTheClusterUses(t *testing.T) {
 				t.Errorf("%s: a SecurityEngineer: %v", why, err)
 			}
 		}
-		// The use begins after the decision, and before the commit.
+		// The cluster starts using the secret after the Writer's change is authorized, but before
+		// the change commits.
 		for _, method := range []string{"Put", "Update", "PutMetadata", "Delete", "Destroy", "Purge"} {
 			path := stored()
 			c.meanwhile.Store(new(func() { use(path) }))
@@ -233,7 +236,8 @@ func TestPath17_NewFieldDoesNotReachJobs(t *testing.T) {
 		c.meanwhile.Store(nil)
 	}
 
-	// A field that is removed between the decision and the commit does not come back.
+	// If a field is removed after the Writer's change is authorized but before it commits, the
+	// change must not restore the field.
 	c.meanwhile.Store(new(func() {
 		c.meanwhile.Store(nil)
 		must(c.Leader().Propose(c.ctx, fsm.Command{

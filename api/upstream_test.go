@@ -194,7 +194,7 @@ func testUpstreamGuarded(ctx context.Context, b *brokered) {
 	})))
 }
 
-// A policy that permits everything except one secret does not release that secret through an
+// A policy that permits everything except one secret must not give access to that secret through an
 // upstream.
 func testUpstreamExcepted(ctx context.Context, b *brokered) {
 	must(0, b.withdraw())
@@ -355,8 +355,8 @@ func testUpstreamAwait(ctx context.Context, first *brokered) {
 	}
 }
 
-// A leader without a quorum neither releases a credential nor confirms a grant, and does not report
-// the grant as revoked.
+// A leader without a quorum does not return credentials, and does not confirm a broker's access. It
+// does not report that access as revoked either.
 func TestUpstreamsNeedAMajority(t *testing.T) {
 	t.Parallel()
 	c := apitest.Start(t, apitest.Options{})
@@ -381,8 +381,8 @@ func TestUpstreamsNeedAMajority(t *testing.T) {
 	}
 }
 
-// A broker that is waiting on a partitioned leader learns that the new leader has revoked its
-// grant.
+// A broker is long-polling a partitioned leader when the new leader revokes the broker's access.
+// The broker must learn of the revocation.
 func TestUpstreamsAreWithdrawnAcrossLeaders(t *testing.T) {
 	t.Parallel()
 	c := apitest.Start(t, apitest.Options{})

@@ -33,8 +33,8 @@ func TestWatchesOfOtherSecretsCostNothing(t *testing.T) {
 		}
 	}
 	cost := func() uint64 {
-		// the number of records in one audit block, so that each measurement includes building one
-		// block
+		// puts is the number of records in one audit block, so that each measurement includes
+		// building one block.
 		const puts = 256
 		var before, after runtime.MemStats
 		runtime.ReadMemStats(&before)

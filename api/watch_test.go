@@ -368,9 +368,10 @@ forbid(principal == Hizo::User::"olga", action == Hizo::Action::"watch", resourc
 
 	t.Run("streams are bounded", func(t *testing.T) {
 		eve := c.Workload("ml/eve", fmt.Sprintf(mayInject, "eve", "db"))
-		// wait for the new token to replicate, because a follower itself waits only a second for it
+		// Wait for the new token to replicate, because a follower waits only one second for an
+		// unknown token to arrive.
 		caughtUp(c)
-		// Use a raw gRPC client, because the client library would wait for a free slot instead of
+		// Use a raw gRPC client. At the stream limit, the client library would wait instead of
 		// failing.
 		watches := hizov1.NewWatchServiceClient(raw(t, c.Addr(follower.ID)))
 		open := func(ctx context.Context) error {
@@ -679,7 +680,7 @@ func TestLeaderlessNodeClosesWatches(t *testing.T) {
 	}
 }
 
-// uninformed is a node that has not applied what the leader has, while `behind` is set.
+// uninformed is a node that appears to lag behind the leader while `behind` is set.
 type uninformed struct {
 	api.Node
 	behind *atomic.Bool
@@ -692,7 +693,7 @@ func (n uninformed) LeaderPosition(ctx context.Context) (uint64, error) {
 	return n.Node.LeaderPosition(ctx)
 }
 
-// A follower rejects a token that it does not know only if it has caught up with the leader.
+// A follower must catch up with the leader before it rejects an unknown token.
 func TestLaggingFollowerRejectsNoToken(t *testing.T) {
 	t.Parallel()
 	var behind atomic.Bool
@@ -759,8 +760,8 @@ func TestConsumers(t *testing.T) {
 	}
 	is("workload/ml/train run-1 2/2 false")
 
-	// A consumer can't be registered for a secret without access to that secret, or on behalf of
-	// another principal. A user's roles do not allow it either.
+	// Registering a consumer fails if the caller has no access to the secret, or acts on behalf of
+	// another principal. A user's roles alone are not enough to register one.
 	for what, err := range map[string]error{
 		"not granted": train.Consumer(client.ConsumerConfig{}).Use(ctx, map[string]uint32{"ml/other": 1}),
 		"in part":     train.Consumer(client.ConsumerConfig{}).Use(ctx, map[string]uint32{"ml/db": 1, "ml/other": 1}),

@@ -16,9 +16,9 @@ import (
 	"github.com/hizo/hizo/crypto/shares"
 )
 
-// byDesign lists the files of a testbed that contain plaintext secrets on purpose, each with the
-// reason. They belong to the users or to the HSMs, not to the server; `hizod dev` only stores them
-// in the same directory.
+// byDesign lists the files of a testbed that intentionally contain plaintext secrets, each with the
+// reason. These files belong to the users or to the HSMs, not to the server. `hizod dev` merely
+// stores them in the same directory as the server's files.
 var byDesign = map[string]string{
 	"key-holders":    "the key holders' keys and encrypted shares, which each of them would keep elsewhere",
 	"admin.password": "the first engineer's own note of it",
@@ -39,7 +39,8 @@ func allowed(rel string) bool {
 	return false
 }
 
-// canary collects the secrets that must not be found anywhere.
+// canary is a testbed that collects secret values. The test fails if one of them leaks into a file
+// or into any output.
 type canary struct {
 	*testbed
 	needles []check.Needle
@@ -50,7 +51,8 @@ func (c *canary) needle(name, value string) string {
 	return value
 }
 
-// fresh returns a new random secret of 26 characters.
+// fresh returns a new random secret of 26 characters, and adds it to the secrets that the leak
+// search looks for.
 func (c *canary) fresh(name string) string { return c.needle(name, rand.Text()) }
 
 // secretly runs a hizo command that is meant to print a secret. Its standard output is excluded
@@ -171,8 +173,8 @@ func (c *canary) search(scanner *check.Scanner) ([]check.Finding, int) {
 	return append(found, scanner.Bytes(output, c.said.Bytes())...), files
 }
 
-// forAuditors searches the decrypted audit log, as auditors see it, for leaks. Reasons and
-// execution names are allowed there, because they are stored encrypted with the audit key.
+// forAuditors searches for leaks in the decrypted audit log, which is what auditors see. Reasons
+// and execution names are allowed there, because they are stored encrypted with the audit key.
 func (c *canary) forAuditors(trail string) []check.Finding {
 	c.t.Helper()
 	var others []check.Needle
@@ -294,8 +296,8 @@ func (c *canary) pipelines(own string) {
 	c.rejected(c.hizoWith(train, "", "secret", "get", "ml/db/main"), 2)
 }
 
-// mistakes passes secrets in the wrong command-line arguments. Only the user who typed such a
-// secret may see it echoed.
+// mistakes passes secrets in the wrong command-line arguments. Such a secret may be echoed to the
+// user who typed it, but must not appear anywhere else.
 func (c *canary) mistakes(own, value string) {
 	typed := func(stdin string, args ...string) {
 		c.t.Helper()

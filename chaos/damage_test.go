@@ -33,7 +33,7 @@ func TestDamage_Slow(t *testing.T) {
 	log := func() string { return n.path("data", "raft.db") }
 	journal := func() string { return n.path("data", "raft.journal") }
 	state := strings.TrimSpace(read(t, n.path("data", "state", "CURRENT")))
-	// looked up each time: a restart may write new SSTables
+	// These functions look up the file on every call, because a restart may write new SSTables.
 	table := func() string { return n.newest("data", "state", state, "*.sst") }
 	manifest := func() string { return n.newest("data", "state", state, "MANIFEST-*") }
 	snapshot := n.snapshots()[0]
@@ -124,8 +124,8 @@ func TestDamage_Slow(t *testing.T) {
 		if n.name == "n1" {
 			write(l.t, n.path("config.yaml"),
 				read(l.t, n.path("config.yaml"))+"join: {token_file: "+n.path("join-token")+"}\n", 0o600)
-			// the node tries to join again with its original join token, although its key is still
-			// a member's
+			// The node tries to join again with its original join token, although its key still
+			// belongs to a cluster member.
 		} else {
 			n.failsToStart("was a voter", "hizo cluster remove "+n.name)
 		}
@@ -153,8 +153,8 @@ func TestDamage_Slow(t *testing.T) {
 	l.await("three members vouch for the log", func() error {
 		return within(l.must("", "audit", "verify"), "3 members")
 	})
-	// The node counts toward quorum again: with a second node down, it forms a majority with the
-	// third.
+	// Check that the repaired node counts toward quorum again. Kill another node, so that the
+	// remaining node needs the repaired one for a majority.
 	leader, _ := l.leader()
 	if leader == n {
 		leader = others[1]

@@ -73,8 +73,8 @@ func TestHSM_Slow(t *testing.T) {
 	l.must("", "audit", "verify")
 }
 
-// loseAndFind removes and restores a node's HSM. Meanwhile everything that needs the node's key
-// fails, such as new peer connections, but the cluster keeps working.
+// loseAndFind removes a node's HSM, and later restores it. While the HSM is gone, everything that
+// needs the node's key fails, such as new peer connections. The cluster must keep working.
 func (l *testbed) loseAndFind(n *node) {
 	l.t.Helper()
 	path := "ml/without-" + n.name

@@ -16,9 +16,9 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// joiner returns a node that is not a member yet. It uses the software seal, so that it runs on any
-// machine. The seal's key file is the node's whole identity: if only the data directory is deleted,
-// the result is a new node with an old key.
+// joiner returns a node that is not a member yet. The node uses the software seal, so that it runs
+// on any machine. The seal's key file alone determines the node's identity, so deleting only the
+// data directory yields an empty node with the same key.
 func (l *testbed) joiner(name string) *node {
 	l.t.Helper()
 	dir := l.path("joiners", name)
@@ -103,8 +103,8 @@ func withSecretOf(t *testing.T, token, other string) string {
 	return prefix + base64.RawURLEncoding.EncodeToString(append(b, sum[:4]...))
 }
 
-// TestJoinTokens_Slow checks that a join token admits one key under one node name to one cluster,
-// only once, and only until the token expires.
+// TestJoinTokens_Slow checks that a join token is valid for only one key, one node name and one
+// cluster. It also checks that the token works only once, and only until it expires.
 func TestJoinTokens_Slow(t *testing.T) {
 	t.Parallel()
 	l := newTestbed(t, 3)
@@ -182,8 +182,8 @@ func TestJoinTokens_Slow(t *testing.T) {
 	})
 }
 
-// TestJoinWithoutFounder_Slow checks that a node can join although the members in the log's first
-// entries are no longer the current ones.
+// TestJoinWithoutFounder_Slow checks that a node can join after the membership has changed, so that
+// the first entries of the Raft log name members that are no longer current.
 func TestJoinWithoutFounder_Slow(t *testing.T) {
 	t.Parallel()
 	l := newTestbed(t, 3)

@@ -189,7 +189,7 @@ func TestKilledLeader_Slow(t *testing.T) {
 func (l *testbed) putUntilKnown(ctx context.Context, path, value string, attempts *atomic.Int64) (uint32, error) {
 	for {
 		attempts.Add(1)
-		// shorter than an election, so that outcomes are often unknown
+		// The timeout is shorter than an election, so that the outcome of a write is often unknown.
 		one, cancel := context.WithTimeout(ctx, time.Second)
 		response, err := l.Secrets().Put(one, &hizov1.PutRequest{
 			Vault: "ml", Path: path, Fields: map[string][]byte{"f": []byte(value)},

@@ -9,9 +9,10 @@ import (
 	"testing"
 )
 
-// TestRecover_Slow follows docs/operate/disaster-recovery.md: two of three nodes are lost permanently, and the third
-// continues. Recovery must refuse to drop a reachable node, the dry run must change nothing, and a
-// node that returns with its old disk must get nothing.
+// TestRecover_Slow follows docs/operate/disaster-recovery.md: two of three nodes are lost
+// permanently, and the third continues alone. Recovery must fail if it would drop a reachable node,
+// and a dry run must change nothing. A dropped node that comes back with its old disk must receive
+// nothing from the cluster.
 func TestRecover_Slow(t *testing.T) {
 	t.Parallel()
 	l := newTestbed(t, 3)

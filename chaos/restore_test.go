@@ -12,9 +12,10 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// TestRestore_Slow follows docs/operate/backup.md: all nodes are lost, and one is restored from a backup
-// with the command-line programs alone. If an external checkpoint shows that records are missing,
-// the loss must be accepted explicitly. A node that belongs to a cluster is not overwritten.
+// TestRestore_Slow follows docs/operate/backup.md: all nodes are lost, and one is restored from a
+// backup using only the command-line programs. If an external checkpoint shows that the backup
+// lacks audit records, the operator must accept the loss explicitly. A restore must not overwrite a
+// node that still belongs to a cluster.
 func TestRestore_Slow(t *testing.T) {
 	t.Parallel()
 	l := newTestbed(t, 3)

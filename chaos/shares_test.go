@@ -16,7 +16,7 @@ import (
 	"github.com/hizo/hizo/crypto/shares"
 )
 
-// share decrypts key holder i's share, 1 to 3, with the key holder's own key.
+// share decrypts the Shamir share of key holder i (1 to 3) with that key holder's private key.
 func (l *testbed) share(i int) string {
 	l.t.Helper()
 	key, err := os.ReadFile(l.path("key-holders", strconv.Itoa(i)+".key"))
@@ -60,7 +60,8 @@ func TestWrongShares_Slow(t *testing.T) {
 	alien := foreign.share(1)
 	foreign.nodes[0].end(syscall.SIGKILL)
 
-	// use the leader, because a follower does not audit rejected shares until it becomes the leader
+	// Submit the shares to the leader, because a follower does not audit rejected shares until it
+	// becomes the leader.
 	at, _ := l.leader()
 	l.must("", "cluster", "seal", "--yes")
 	for _, n := range l.nodes {

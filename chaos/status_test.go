@@ -10,8 +10,8 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// awaitStatus waits until `hizo status` lists exactly the given items, as KIND or KIND:NAME. If
-// none is given, it must also have checked every topic.
+// awaitStatus waits until `hizo status` lists exactly the items in want, each given as KIND or
+// KIND:NAME. If want is empty, `hizo status` must also have completed all of its checks.
 func (l *testbed) awaitStatus(want ...string) {
 	l.t.Helper()
 	slices.Sort(want)

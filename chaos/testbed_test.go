@@ -39,8 +39,8 @@ type testbed struct {
 	said bytes.Buffer // everything that the programs printed
 }
 
-// newTestbed sets up a cluster and starts its nodes. This is always a cold restart, in which the
-// nodes unseal each other.
+// newTestbed creates a cluster with `hizod dev`, and then starts its nodes as separate processes.
+// The nodes therefore always begin with a cold restart, in which they unseal each other.
 func newTestbed(t *testing.T, nodes int, prepare ...func(*node)) *testbed {
 	t.Helper()
 	return newTestbedOf(t, filepath.Join(bin, "hizod"), nodes, prepare...)
@@ -169,7 +169,7 @@ func (n *node) hizod(args ...string) result {
 	return n.testbed.run(cmd)
 }
 
-// must runs hizo, fails the test unless it succeeds, and returns its standard output.
+// must runs hizo and returns its standard output. It fails the test if the command fails.
 func (l *testbed) must(stdin string, args ...string) string {
 	l.t.Helper()
 	r := l.hizo(stdin, args...)
@@ -193,8 +193,8 @@ func (l *testbed) errors() string {
 	return b.String()
 }
 
-// rejected fails the test unless r has the given exit code and an error message that contains all
-// of parts.
+// rejected checks that r has the given exit code, and that its error message contains every string
+// in parts.
 func (l *testbed) rejected(r result, code int, parts ...string) {
 	l.t.Helper()
 	if r.code != code {
@@ -258,7 +258,7 @@ func (n *node) status() (*hizov1.StatusResponse, error) {
 	return one.Cluster().Status(ctx, &hizov1.StatusRequest{})
 }
 
-// isSealed returns an error unless the node reports that it is sealed.
+// isSealed returns nil if the node reports that it is sealed, and an error otherwise.
 func (n *node) isSealed() error {
 	st, err := n.status()
 	if err == nil && !st.GetSealed() {
@@ -267,7 +267,7 @@ func (n *node) isSealed() error {
 	return err
 }
 
-// within returns an error unless text contains part.
+// within returns nil if text contains part, and an error otherwise.
 func within(text, part string) error {
 	if !strings.Contains(text, part) {
 		return fmt.Errorf("%q is not in:\n%s", part, text)
@@ -332,7 +332,8 @@ type node struct {
 	dir     string // directory with config.yaml, data, hsm and log
 	addr    string // client address
 	env     []string
-	// program is another build of hizod; empty for the one under test.
+	// program is the path of the hizod binary to run. If it is empty, the node runs the build under
+	// test.
 	program string
 
 	cmd  *exec.Cmd
@@ -408,8 +409,8 @@ func (n *node) log() string {
 	return string(data)
 }
 
-// failsToStart starts the node, and fails the test unless it exits with code 1 and its output
-// contains every part.
+// failsToStart starts the node, and checks that it exits with code 1 and that its output contains
+// every string in parts.
 func (n *node) failsToStart(parts ...string) {
 	n.testbed.t.Helper()
 	before := len(n.log())

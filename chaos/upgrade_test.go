@@ -18,9 +18,9 @@ import (
 	"github.com/hizo/hizo/chaos/overlay"
 )
 
-// nextLevel holds the source edits that simulate the next release. That release has one more
-// feature level with a new command, which its leaders propose continuously. The new level also
-// allows P-384 identity keys, and the release's software seal generates such keys.
+// nextLevel holds the source edits that simulate the next release. That release adds a feature
+// level with a new Raft command, which a leader running that release proposes continuously. The new
+// level also allows P-384 identity keys, and the release's software seal generates such keys.
 var nextLevel = []overlay.Edit{
 	{File: "crypto/identity/identity.go", Old: "return []Algorithm{\n", New: `return []Algorithm{
 		{Level: 2, Hash: crypto.SHA384, TLS: tls.ECDSAWithP384AndSHA384, X509: x509.ECDSAWithSHA384, fits: onCurve(elliptic.P384())},
@@ -61,9 +61,9 @@ var nextLevel = []overlay.Edit{
 var upgrade = flag.Bool("upgrade", false, "run TestRollingUpgrade, which compiles a second release")
 
 // TestRollingUpgrade upgrades one node at a time to a build with a higher feature level, while
-// clients write. No write may fail or be lost, and no old node may see an unknown command. Once the
-// last node is upgraded, the old build refuses to start. Only then can a node join with a key of
-// the new signature algorithm.
+// clients write. No write may fail or be lost, and no old node may see an unknown command. After
+// the last node is upgraded, the old build must fail to start. Only then can a node join with a key
+// that uses the new signature algorithm.
 func TestRollingUpgrade(t *testing.T) {
 	if !*upgrade {
 		t.Skip("compiles for minutes: run make e2e SUITE=upgrade")
@@ -133,8 +133,8 @@ func TestRollingUpgrade(t *testing.T) {
 	levels := func() string { return l.must("", "cluster", "members") }
 
 	progress("writes come in")
-	// Upgrade the leader first, so that a leader with the new build has followers with the old
-	// build.
+	// Upgrade the leader first, to test a leader that runs the new build while its followers run
+	// the old build.
 	leader, others := l.leader()
 	for i, n := range append([]*node{leader}, others...) {
 		if i == 2 { // one old node is left, so the new leader's proposals are rejected

@@ -89,7 +89,7 @@ const ServerName = keys.ServerName
 func NewDirectory() *Directory { return replica.NewDirectory() }
 
 // NewTerm returns a Term that commits records through the given leader. The records are valid only
-// in the Raft term given by `number`, or in any term if `number` is 0.
+// in Raft term `number`. If `number` is 0, they are valid in any term.
 func NewTerm(leader Leader, number uint64, now func() time.Time) *Term {
 	return replica.NewTerm(leader, number, now)
 }
@@ -109,8 +109,8 @@ func Pause(ctx context.Context, d time.Duration) bool { return replica.Pause(ctx
 // writes nothing.
 func CheckFormat(dataDir string) error { return replica.CheckFormat(dataDir) }
 
-// BoundToSeal reports whether dataDir holds the data of a cluster member, and so can be decrypted
-// only with that member's seal device.
+// BoundToSeal reports whether dataDir holds the data of a cluster member. Such data can be
+// decrypted only with that member's seal device.
 func BoundToSeal(dataDir string) bool { return replica.BoundToSeal(dataDir) }
 
 // OriginOf returns the name of the cluster's audit log, as it appears in checkpoints.

@@ -82,8 +82,8 @@ func newAttacker(t *testing.T, c *clustertest.Cluster, id, addr string, s seal.S
 	return th
 }
 
-// lead claims to be the leader of a higher term, and acknowledges all records that the victims
-// forward, until ctx ends.
+// lead makes the attacker pose as the leader of a higher Raft term until ctx is done. The attacker
+// acknowledges all records that the victims forward to it.
 func (th *attacker) lead(ctx context.Context, term uint64, index func() uint64, victims []*clustertest.Node) {
 	server := grpc.NewServer(grpc.Creds(th.mux.Credentials()))
 	peerpb.RegisterPeersServer(server, lyingLeader{index: index})
@@ -168,8 +168,8 @@ func (th *attacker) steal(ctx context.Context, victims []*clustertest.Node) int 
 	return got
 }
 
-// stealAs lets an attacker impersonate the leader, with the key of a member that is not allowed to
-// hold shares.
+// stealAs lets an attacker impersonate the leader and request key shares from the victims. The
+// attacker uses the key of x, a member that is not allowed to hold shares.
 func stealAs(t *testing.T, c *clustertest.Cluster, x *clustertest.Node, victims []*clustertest.Node) {
 	t.Helper()
 	leader := c.Leader()
@@ -230,8 +230,8 @@ func TestQuarantinedMemberGetsNothing_Slow(t *testing.T) {
 	stealAs(t, c, x, c.Nodes[:2])
 }
 
-// An approved member that pretends to be the leader gets no key share. A node releases its share
-// only after it finds the audit record of the release in its own log.
+// An approved member that pretends to be the leader gets no key share. A node sends its share to a
+// peer only after the audit record of that transfer appears in the node's own log.
 func TestNoShareOnALeadersWord_Slow(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{})
@@ -251,8 +251,9 @@ func TestNoShareOnALeadersWord_Slow(t *testing.T) {
 	before := leader.Store().AuditSize()
 	ctx, cancel := context.WithTimeout(t.Context(), 8*time.Second)
 	defer cancel()
-	// Claim that the record is at the next log index. The victims will reach that index anyway,
-	// because they keep committing ticks and checkpoints while the attacker pauses.
+	// Claim that the audit record is at the next log index. The victims will reach that index
+	// anyway, because they keep committing periodic ticks and checkpoints whenever the attacker
+	// pauses.
 	th.lead(ctx, term+100, func() uint64 { return leader.Store().Position().Index + 1 }, victims)
 	got := th.steal(ctx, victims)
 	for _, v := range victims { // either victim may be the leader by now, with records that the other has not applied yet
@@ -270,9 +271,9 @@ func TestNoShareOnALeadersWord_Slow(t *testing.T) {
 	}
 }
 
-// While the cluster is stopped, an attacker appends an entry to the log on one disk. The entry adds
-// the attacker's key as an approved member, without a valid MAC. Sealed nodes cannot verify MACs,
-// but they release shares only to the members that they verified earlier.
+// While the cluster is stopped, an attacker appends an entry to the Raft log on one disk. The entry
+// adds the attacker's key as an approved member, but has no valid MAC. Sealed nodes cannot verify
+// MACs, so they send their key shares only to members that they verified earlier.
 func TestEditedLogGivesNoShare_Slow(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{})

@@ -156,8 +156,8 @@ func NoteOf(store *fsm.Store, c fsm.Checkpoint) (string, error) {
 // first record, and the hashes of restores and similar membership changes (see audit.Trust).
 func TrustOf(store *fsm.Store) (audit.Trust, error) { return TrustAt(store, store.AuditSize()) }
 
-// TrustAt is like TrustOf, but for a verification that starts at the given record number. That
-// record may be older than the last restore from a backup.
+// TrustAt is like TrustOf, but for a verification that starts at the audit sequence number `from`.
+// That record may be older than the last restore from a backup.
 func TrustAt(store *fsm.Store, from uint64) (audit.Trust, error) {
 	c, ok := store.Cluster()
 	if !ok {

@@ -13,8 +13,9 @@ import (
 	"github.com/hizo/hizo/fsm/fsmtest"
 )
 
-// Formatting a checkpoint that a non-member signed, as Prove and LatestCheckpoint may do, must not
-// scan the whole audit log. The test counts allocations, because reading a record allocates.
+// Prove and LatestCheckpoint may have to format a checkpoint that a non-member signed. Doing so
+// must not scan the whole audit log. The test detects a scan by counting allocations, because
+// reading a record allocates.
 func TestNoteReadsOnlyRecordsOfMembers(t *testing.T) {
 	store, err := fsm.Open(fsm.Options{Dir: "state", FS: vfs.NewMem()})
 	if err != nil {

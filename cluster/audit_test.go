@@ -24,9 +24,9 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// awaitCheckpoint waits until a node's newest checkpoint satisfies a condition. A slow member may
-// miss a checkpoint, and the leader creates the next one only for new records, so awaitCheckpoint
-// commits a record in that case.
+// awaitCheckpoint waits until a node's newest checkpoint satisfies `wanted`. A slow member may fail
+// to sign a checkpoint in time, and the leader creates another checkpoint only when there are new
+// records. In that case, awaitCheckpoint commits a record to trigger one.
 func awaitCheckpoint(
 	c *clustertest.Cluster, n *clustertest.Node, what string, wanted func(fsm.Checkpoint) bool,
 ) (cp fsm.Checkpoint) {
@@ -73,8 +73,9 @@ func TestCheckpoints(t *testing.T) {
 	}
 }
 
-// A node refuses to sign a checkpoint that has a wrong hash, covers fewer records than the node has
-// already signed, or belongs to another cluster. If its "head" file was modified, it signs nothing.
+// A node rejects a request to sign a checkpoint that has a wrong hash, covers fewer records than
+// the node has already signed, or belongs to another cluster. The node's "head" file records what
+// it last signed. If that file was modified, the node signs nothing.
 func TestCheckpointsRejected(t *testing.T) {
 	t.Parallel()
 	c := clustertest.New(t, clustertest.Options{Nodes: 1, CheckpointEvery: time.Hour})
@@ -139,8 +140,8 @@ func TestCheckpointsRejected(t *testing.T) {
 	}
 }
 
-// After a membership change, a majority of the old signers must sign too. A majority of the new
-// signers is not enough.
+// After a membership change, a checkpoint needs signatures from a majority of the previous signers.
+// A majority of the new signers alone is not enough.
 func TestOldSignersVouchForNewOnes_Slow(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{CheckpointEvery: 50 * time.Millisecond})
@@ -214,9 +215,9 @@ func TestOldSignersVouchForNewOnes_Slow(t *testing.T) {
 	}
 }
 
-// If a node's "head" file was deleted or rolled back, the node signs nothing, because the state
-// contains newer signatures by that node. It signs again after it has been removed and has
-// rejoined.
+// A node's "head" file records what the node last signed. If the file was deleted or rolled back,
+// the node stops signing, because the replicated state contains newer signatures by that node. The
+// node signs again after it has been removed and has rejoined.
 func TestRolledBackHeadFile(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{CheckpointEvery: 50 * time.Millisecond})
@@ -257,8 +258,9 @@ func TestRolledBackHeadFile(t *testing.T) {
 			t.Fatal(err)
 		}
 		c.Restart(n)
-		// Wait until the node has applied the checkpoint that holds its own signature. A checkpoint
-		// comes later in the log than the records that it covers.
+		// Wait until the node has applied the checkpoint that holds its own signature. Waiting for
+		// the audit records is not enough, because a checkpoint comes later in the Raft log than
+		// the records that it covers.
 		c.Await("the state", func() bool { cp, ok := n.Store().LatestCheckpoint(); return ok && cp.Size >= last.Size })
 		if _, err := n.SignCheckpoint(t.Context(), next()); !errors.Is(err, cluster.ErrCheckpoint) {
 			t.Errorf("%s: %v", name, err)

@@ -11,8 +11,8 @@ import (
 	"github.com/hizo/hizo/cluster/clustertest"
 )
 
-// installations is a log handler that counts installed snapshots, and blocks the node in each
-// installation until it is released.
+// installations is a log handler that counts snapshot installations. It blocks the node in each
+// installation until `release` is called.
 type installations struct {
 	count   atomic.Int32
 	held    chan struct{}
@@ -32,7 +32,7 @@ func (i *installations) Handle(_ context.Context, r slog.Record) error {
 
 // slowReturn restarts a lagging node and blocks it in a snapshot installation, while the other
 // nodes write and take snapshots. The node is still blocked when slowReturn returns. The `since`
-// result is the size of the audit log when the node started.
+// result is the size of the audit log at the time of the restart.
 func slowReturn(
 	t *testing.T, bound int64,
 ) (c *clustertest.Cluster, away *clustertest.Node, seen *installations, since uint64) {
@@ -70,8 +70,8 @@ func slowReturn(
 	since = c.Leader().Store().AuditSize()
 	c.Restart(away)
 	c.Await("the installation", func() bool { return seen.count.Load() == 1 })
-	// wait until the node is reachable again (up to a second), because no log is retained for an
-	// unreachable member
+	// Wait until the other nodes can reach the node again, which takes up to a second. They do not
+	// retain Raft log entries for an unreachable member.
 	for _, n := range c.Running() {
 		c.Await("the others to reach the node", func() bool { return n == away || n.Reaches(away.ID) })
 	}
@@ -112,8 +112,8 @@ func TestOneInstallationIsEnough_Slow(t *testing.T) {
 	})
 }
 
-// maxCompactionGap is how many more log entries a follower may have compacted than the leader in
-// slowReturn.
+// maxCompactionGap is the maximum number of entries by which a follower's log compaction can be
+// ahead of the leader's in slowReturn.
 const maxCompactionGap = 10
 
 func TestKeptLogHasABound_Slow(t *testing.T) {

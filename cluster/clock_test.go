@@ -42,8 +42,8 @@ func TestClockJumpNeedsVotersOnly(t *testing.T) {
 	}
 }
 
-// All machines were suspended for hours, and there are no requests. The leader's periodic tick is
-// therefore the first record to detect that the clock is too far ahead.
+// All machines were suspended for hours, and no client sends requests. So the leader's periodic
+// tick is the first Raft record that reveals how far the clocks have jumped ahead of cluster time.
 func TestIdleClusterAfterASuspension_Slow(t *testing.T) {
 	t.Parallel()
 	clock := &clustertest.Clock{}
@@ -97,8 +97,8 @@ func TestMinorityDoesNotMoveTime_Slow(t *testing.T) {
 	}
 }
 
-// All clocks were ahead, and cluster time followed them. After the clocks are corrected, cluster
-// time stands still until an operator corrects it too.
+// All nodes' clocks were ahead, and cluster time followed them. After the clocks are set back,
+// cluster time stops advancing until an operator sets it back too.
 func TestCorrectTime(t *testing.T) {
 	t.Parallel()
 	clock := &clustertest.Clock{}
@@ -131,8 +131,8 @@ func TestCorrectTime(t *testing.T) {
 	}
 }
 
-// Sealed nodes must commit records in order to unseal, but a leader with a wrong clock accepts no
-// records. So that leader has to transfer leadership, even if only sealed nodes are available.
+// Sealed nodes must commit records in order to unseal, but a leader with a wrong clock rejects all
+// records. So that leader must transfer leadership, even if all other voters are sealed.
 func TestWrongClockYieldsToSealedVoters(t *testing.T) {
 	t.Parallel()
 	clocks := map[string]*clustertest.Clock{"n1": {}, "n2": {}, "n3": {}}

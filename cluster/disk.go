@@ -64,7 +64,7 @@ func (n *Node) admit(mayUseReserve func() bool) error {
 }
 
 // transferForDiskSpace transfers leadership to a voter with enough disk space. It returns an error
-// if there is none.
+// if there is no such voter.
 func (n *Node) transferForDiskSpace() error {
 	ctx, cancel := context.WithTimeout(n.replica.Ctx, 10*time.Second)
 	defer cancel()

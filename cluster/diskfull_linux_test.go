@@ -122,9 +122,9 @@ func testDiskFull(t *testing.T) {
 	}
 	w.progress(t, 50)
 
-	// The node with the full disk replicates until its reserve is used up, and then stops. It
-	// acknowledges nothing that it has not stored.
-	// large records use up the reserve quickly, at tens of MiB per second on this file system
+	// The node with the full disk keeps replicating until its disk reserve is used up, and then
+	// stops. It acknowledges only what it has stored. Write large records, which use up the reserve
+	// quickly (tens of MiB per second on this file system).
 	w.size.Store(128 << 10)
 	c.Await("the full node stops", func() bool { return first.Status().Disk.Full })
 	w.progress(t, 20)
@@ -258,7 +258,7 @@ func (w *diskWriter) progress(t *testing.T, more int) {
 	}
 }
 
-// check fails the test unless a node has each acknowledged record exactly once.
+// check verifies that node n has each acknowledged record exactly once.
 func (w *diskWriter) check(t *testing.T, n *clustertest.Node) {
 	t.Helper()
 	seen := map[string]int{}

@@ -403,7 +403,7 @@ func (x *exact) next(c *exactClient) *exactCall {
 	return call
 }
 
-// collect takes the results that have arrived, in client order.
+// collect processes the call results that have arrived so far, in the order of x.clients.
 func (x *exact) collect() {
 	for _, c := range x.clients {
 		var a callResult

@@ -16,8 +16,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// TokenWithOtherSecret returns a join token for the same members, with a secret that the cluster
-// does not know.
+// TokenWithOtherSecret returns a copy of a join token whose secret is replaced with one that the
+// cluster does not know.
 func TokenWithOtherSecret(text string) (string, error) {
 	t, err := membership.ParseJoinToken(text)
 	if err != nil {
@@ -109,7 +109,8 @@ func (n *Node) FirstLog() uint64 {
 	return first
 }
 
-// ForwardTo forwards a record to a node, as members do.
+// ForwardTo forwards cmd to the node `to`, with the RPC that a follower uses to forward records to
+// the leader.
 func (n *Node) ForwardTo(ctx context.Context, to string, cmd fsm.Command) error {
 	_, err := n.peers.Client(to).Forward(ctx, &peerpb.ForwardRequest{Command: fsm.EncodeCommand(cmd)})
 	return replica.FromStatusError(err)
@@ -127,7 +128,7 @@ func (n *Node) PushShare(ctx context.Context, to string, deal uint64) error {
 	return replica.FromStatusError(err)
 }
 
-// PushRoot sends a new root key, which is not the cluster's, to a sealed node.
+// PushRoot sends a newly generated, and therefore wrong, root key to a sealed node.
 func (n *Node) PushRoot(ctx context.Context, to string) error {
 	cl, _ := n.store.Cluster()
 	call, err := n.peers.Client(to).CallKey(ctx, &peerpb.CallKeyRequest{})
@@ -170,11 +171,12 @@ func RaftTransport(stream raft.StreamLayer) interface {
 // Joining returns the gRPC service that joining nodes call.
 func (n *Node) Joining() peerpb.JoiningServer { return n.joins }
 
-// DropKeys seals only this node, as a root key rotation can.
+// DropKeys seals this node without sealing the other nodes, as can happen during a root key
+// rotation.
 func (n *Node) DropKeys() { n.keys.Seal() }
 
-// EndCooldown cancels the cooldown, the time that a preferred leader waits after a short term
-// before it takes leadership back. It reports whether a cooldown was set.
+// EndCooldown cancels the cooldown, and reports whether one was set. The cooldown is the time that
+// a preferred leader waits after a short term before it takes leadership back.
 func (n *Node) EndCooldown() bool { return n.preference.cooldownUntil.Swap(nil) != nil }
 
 // Reaches reports whether this node can reach another member.

@@ -76,7 +76,7 @@ func TestKillLeader(t *testing.T) {
 }
 
 // A partitioned leader reports an unknown outcome for proposed records, never success or failure.
-// The client retries with the same request ID, and the request takes effect once.
+// The client retries with the same request ID, and the request takes effect exactly once.
 func TestCutLeader(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{})
@@ -123,7 +123,8 @@ func TestCutLeader(t *testing.T) {
 	}
 }
 
-// Neither a follower nor a minority of the nodes accepts records.
+// A follower rejects proposed records. So does a node that can reach only a minority of the
+// cluster.
 func TestFollowerRejects(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{})

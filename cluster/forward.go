@@ -26,8 +26,8 @@ import (
 // such as sending its key share to another node, the follower waits until the record appears in its
 // own log. The leader's side is in handleForwarded.
 
-// Limits on the records that a member may forward to the leader. The rate limit counts bytes rather
-// than records, because its purpose is to limit the growth of the log.
+// Limits on the records that a member may forward to the leader. The rate limit is measured in
+// bytes rather than records, because its purpose is to limit the growth of the Raft log.
 const (
 	maxForwarded       = 128 << 10 // maximum bytes of a record about a client's request
 	maxForwardedOwn    = 4096      // maximum bytes of a record about the member itself
@@ -248,8 +248,8 @@ func (n *Node) handleForwarded(ctx context.Context, from fsm.Member, size int, c
 	}
 	var err error
 	if cmd.Body == nil {
-		// reject the command while sealed: verifying the sender's membership requires a key that a
-		// sealed node lacks
+		// Reject the command if this node is sealed, because it then lacks the key to verify the
+		// sender's membership.
 		if err = checkForwardable(from.ID, size, cmd); err == nil && n.keys.Sealed() {
 			err = ErrSealed
 		}
@@ -283,8 +283,8 @@ func rebuildMemberRecord(from string, size int, cmd fsm.Command) (fsm.Command, e
 		}
 		return replica.NodeCommand(from, b, keys.ShareReleaseAudit(*b)), nil
 	case *fsm.Unsealed:
-		// A member may report that it was unsealed itself. It may report that another member was
-		// unsealed only if it sent that member the root key.
+		// A member may report its own unsealing. It may report the unsealing of another member only
+		// if it sent the root key to that member.
 		own := b.Node == from && (b.Method == keys.MethodQuorum || b.Method == keys.MethodKeyHolders)
 		if !own && (b.Node == from || b.Method != keys.MethodRootTransfer) {
 			return fsm.Command{}, fmt.Errorf("%s forwarded the unsealing of %s: %w", from, b.Node, ErrNotAllowed)

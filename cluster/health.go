@@ -12,8 +12,9 @@ import (
 	"github.com/hizo/hizo/crypto/seal"
 )
 
-// SealHealth is the result of the latest check of a node's seal device. An unsealed node serves
-// clients without the device; docs/operate/outages.md lists what has to wait for it.
+// SealHealth is the result of the latest check of a node's seal device. An unsealed node keeps
+// serving clients while the device is down. docs/operate/outages.md lists the operations that do
+// need the device.
 type SealHealth struct {
 	// FailingSince is when the device began to fail, by this node's clock. It is zero while the
 	// device works.
@@ -28,7 +29,8 @@ func (h SealHealth) Failing() bool { return !h.FailingSince.IsZero() }
 const (
 	sealCheckInterval = time.Second
 	sealCheckTimeout  = 2 * time.Second
-	// A device can pass Seal.Healthy and still refuse to sign, so every tenth check also signs.
+	// A device can pass the Seal.Healthy check and still fail to sign, so every tenth check also
+	// requests a signature.
 	sealChecksPerSignature = 10
 	sealLogInterval        = time.Minute // how often a lasting failure is logged
 )
@@ -53,8 +55,8 @@ func (n *Node) runSealCheckLoop() {
 			}
 			firstFailure, logged = time.Time{}, time.Time{}
 		} else {
-			// Report only the second failure in a row, because the seal reconnects by itself after
-			// losing its HSM session.
+			// Report a failure only after two consecutive failed checks. A single failure may be a
+			// lost HSM session, after which the seal reconnects by itself.
 			health.FailingSince, firstFailure = firstFailure, cmp.Or(firstFailure, began)
 		}
 		if health.Failing() && time.Since(logged) >= sealLogInterval {
@@ -71,18 +73,20 @@ func (n *Node) checkSeal(ctx context.Context, sign bool) error {
 	defer cancel()
 	err := n.cfg.Seal.Healthy(limited)
 	if err == nil && sign {
-		// Wait for the seal's own timeout, because only the seal can tell busy from hung.
+		// Set no timeout here, and rely on the seal's own timeout. Only the seal can distinguish a
+		// busy device from a hung one.
 		_, err = identity.Sign(n.replica.Signer.WithContext(ctx), aad.Tuple("hizo/seal/check/v1"))
 	}
 	return err
 }
 
-// runSealTransferTask transfers leadership while this leader's seal device fails and that of
-// another voter works. Without its device, a leader cannot reconnect to a member. If all devices
-// fail, this node keeps leading.
+// runSealTransferTask transfers leadership if this leader's seal device is failing and another
+// voter's device works. A leader needs its device to reconnect to members. If all devices are
+// failing, this node stays the leader.
 func (n *Node) runSealTransferTask(ctx context.Context) {
-	// Devices that fail or recover together do not report it in the same second. Waiting for a few
-	// checks keeps leadership from moving at the start and at the end of a shared outage.
+	// When all seal devices fail or recover together, the nodes notice at slightly different times.
+	// Wait for a few checks, so that leadership does not move needlessly at the start or the end of
+	// such an outage.
 	const patience = 3
 	seen := 0
 	for range replica.Every(ctx, sealCheckInterval) {

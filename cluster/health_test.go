@@ -44,8 +44,9 @@ func (k unpluggedKey) Sign(rand io.Reader, digest []byte, opts crypto.SignerOpts
 	return k.Signer.Sign(rand, digest, opts)
 }
 
-// A node that has lost its HSM is not given leadership, but can still be elected over its existing
-// streams. It cannot reconnect to members, so it must then transfer leadership to another node.
+// Leadership is never transferred to a node that has lost its HSM, but the node can still win an
+// election over its existing connections. It cannot reconnect to members, so it must then transfer
+// leadership to another node.
 func TestLeaderWithoutHSMDoesNotBlock(t *testing.T) {
 	t.Parallel()
 	var mu sync.Mutex

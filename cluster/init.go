@@ -50,9 +50,9 @@ var ErrInitSeal = errors.New("the cluster was not initialized")
 var errInitBadRequest = errors.New("init: bad request")
 
 // Init makes this node the first node of a new cluster, and leaves it unsealed. If the node already
-// belongs to a cluster, Init changes nothing and returns ErrAlreadyInitialized. After a crash
-// before the first record is committed, Init can be called again; the shares of the first attempt
-// are then invalid.
+// belongs to a cluster, Init changes nothing and returns ErrAlreadyInitialized. If the node crashes
+// before the first record is committed, Init can be called again. The key holder shares from the
+// first call are then invalid.
 func (n *Node) Init(ctx context.Context, req InitRequest) (InitResult, error) {
 	n.membership.JoinMu.Lock()
 	defer n.membership.JoinMu.Unlock()
@@ -66,7 +66,7 @@ func (n *Node) Init(ctx context.Context, req InitRequest) (InitResult, error) {
 		return InitResult{}, fmt.Errorf(
 			"%w: the cluster is to require seals in hardware, and this node has a software seal", errInitBadRequest)
 	}
-	// the seal device was checked at startup, but that may have been days ago
+	// Check the seal device again, because the check at startup may have been days ago.
 	if err := replica.ProbeSeal(ctx, n.cfg.Seal); err != nil {
 		return InitResult{}, fmt.Errorf("%w: %w", ErrInitSeal, err)
 	}
@@ -214,9 +214,9 @@ func makeGenesis(
 	return genesis, root, list, nil
 }
 
-// bootstrap makes this node the only voter of a new Raft cluster. It reuses a Raft log left by a
-// crashed Init, in which this node is the only voter. For any other existing log, it returns
-// ErrAlreadyInitialized.
+// bootstrap makes this node the only voter of a new Raft cluster. If a Raft log already exists and
+// names this node as the only voter, it was left by a crashed Init, and bootstrap reuses it. For
+// any other existing log, bootstrap returns ErrAlreadyInitialized.
 func (n *Node) bootstrap(ctx context.Context) error {
 	err := n.replica.Raft.BootstrapCluster(raft.Configuration{Servers: []raft.Server{{
 		Suffrage: raft.Voter, ID: raft.ServerID(n.cfg.ID), Address: raft.ServerAddress(n.cfg.ID),

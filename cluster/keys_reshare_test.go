@@ -87,9 +87,9 @@ func TestDevelopmentNode(t *testing.T) {
 	}
 }
 
-// A member that has lost its share gets a new one through a reshare. Otherwise one more loss could
-// leave too few shares to unseal. The HSM key of the lost share is kept until the reshare, because
-// the share file may only be on a disk that is not mounted.
+// A member that has lost its Shamir share gets a new one through a reshare. Otherwise one more loss
+// could leave too few shares to unseal. The HSM key of the lost share is kept until the reshare,
+// because the share file may be missing only because its disk is not mounted.
 func TestLostShareIsDealtAgain_Slow(t *testing.T) {
 	t.Parallel()
 	for name, lose := range map[string]func(t *testing.T, c *clustertest.Cluster, n *clustertest.Node){

@@ -129,7 +129,7 @@ func TestKeyHoldersUnseal(t *testing.T) {
 	}
 }
 
-// forged returns a share that has the number of the first given share and the value of the second.
+// forged returns a Shamir share that has the share number of `like` and the value of `from`.
 func forged(t *testing.T, like, from shares.Share) string {
 	t.Helper()
 	a, err := like.MarshalBinary()
@@ -147,8 +147,8 @@ func forged(t *testing.T, like, from shares.Share) string {
 	return text(t, s)
 }
 
-// After `hizo cluster seal`, all nodes drop their keys, and no node releases its share. A manual
-// unseal of one node unseals them all.
+// After `hizo cluster seal`, all nodes drop their keys, and no node sends its Shamir share to
+// another. Manually unsealing one node unseals them all.
 func TestSealFlag(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{})

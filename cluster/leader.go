@@ -20,8 +20,9 @@ var (
 )
 
 // followLeadership starts and stops the leader's background tasks as Raft reports leadership
-// changes. If several notifications are pending, it acts only on the latest. A "became leader"
-// notification can therefore follow another one, which means that leadership was lost and regained.
+// changes. If several notifications are pending, it acts only on the latest. It can therefore see
+// two "became leader" notifications in a row, which means that leadership was lost and regained in
+// between.
 func (n *Node) followLeadership() {
 	end := func(error) {}
 	defer func() { end(ErrShutdown) }()
@@ -71,8 +72,8 @@ func (n *Node) lead(ctx context.Context) {
 	defer n.coolDownAfterShortTerm(time.Now())
 	var wg sync.WaitGroup
 	defer wg.Wait()
-	// Start this task first. If cluster time has to jump and the seal device is broken, the clock
-	// check below blocks, and only this task can transfer leadership.
+	// Start this task before the clock check below. If cluster time has to jump and the seal device
+	// is broken, the clock check blocks. Only this task can then transfer leadership.
 	wg.Go(func() { n.runSealTransferTask(ctx) })
 	if err := n.waitForBarrier(ctx); err != nil {
 		n.log.Info("the term ended before it began", "term", term.Number(), "error", err)
@@ -88,8 +89,8 @@ func (n *Node) lead(ctx context.Context) {
 		return
 	}
 	n.log.Info("leads", "term", term.Number(), "sealed", n.keys.Sealed())
-	// start this task first, because the records of other tasks may be held until it has checked
-	// the clock
+	// Start the clock task before the other tasks, because the proposer may hold their records
+	// until the clock has been checked.
 	wg.Go(func() { clockTask.Run(ctx) })
 	wg.Go(func() { n.membership.RunHealthTask(ctx) })
 	wg.Go(func() { n.membership.RunReconcileTask(ctx, term) })
@@ -173,11 +174,11 @@ func (n *Node) Leader() (LeaderInfo, bool) {
 	return info, info.ID != ""
 }
 
-// ProxyTarget returns the ID of the leader to which this follower can proxy client connections, or
-// "" if no other node leads.
+// ProxyTarget returns the ID of the leader to which this follower can proxy client connections. The
+// ID is "" if no leader is known, or if this node is the leader.
 //
-// The `port` result is normally empty, and the caller connects to the leader's peer port. If this
-// node is unapproved or quarantined, it cannot use the peer port, and `port` is the leader's client
+// Normally `port` is empty, and the caller connects to the leader's peer port. An unapproved or
+// quarantined node cannot use the peer port. For such a node, `port` is the leader's client
 // address.
 func (n *Node) ProxyTarget() (leader, port string) {
 	info := n.replica.Leader()
@@ -199,14 +200,14 @@ func (n *Node) ProxyTarget() (leader, port string) {
 // TermBegun.
 func (n *Node) LeaderChanged() <-chan struct{} { return n.replica.Leaders.Next() }
 
-// TransferLeadership transfers leadership to the voter with the given ID, or to the best candidate
-// if the ID is empty. It returns nil once the successor leads. Requests that arrive meanwhile wait,
-// and are then redirected to the successor. The error is *NotLeaderError, ErrUnknownMember or
-// ErrLeadershipTransfer. After an error this node usually still leads; call Leader to find out.
+// TransferLeadership transfers leadership to the voter `to`, or to the best candidate if `to` is
+// empty. It returns nil once the successor leads. Requests that arrive meanwhile wait, and are then
+// redirected to the successor. The error is *NotLeaderError, ErrUnknownMember or
+// ErrLeadershipTransfer. After an error, this node usually still leads. Call Leader to find out.
 //
 // A manual transfer overrides Config.PreferredLeader, so that leadership does not move straight
-// back. If an ID is given, the new leader ignores preferred leaders for its whole term. If the ID
-// is empty, the old leader loses its own preferred status until it restarts or leads again.
+// back. If `to` is set, the new leader does not hand over to a preferred leader for its whole term.
+// If `to` is empty, the old leader stops being a preferred leader until it restarts or leads again.
 func (n *Node) TransferLeadership(ctx context.Context, to string) error {
 	if err := n.membership.Leadership.Transfer(ctx, "asked for", to); err != nil {
 		return err

@@ -9,8 +9,9 @@ import (
 	"github.com/hizo/hizo/cluster/clustertest"
 )
 
-// A leader task may hang in a call that no context cancels, such as a write to a file server. Its
-// node still serves in its next term, and does not start a second instance of the task.
+// A leader task may hang in a call that cannot be canceled, such as a write to a file server. When
+// the node becomes the leader again, it must still serve requests, and must not start a second
+// instance of the task.
 func TestHangingLeaderTaskDoesNotBlockNextTerm(t *testing.T) {
 	t.Parallel()
 	release := make(chan struct{})

@@ -48,8 +48,8 @@ func (n *Node) checkLevel(cmd fsm.Command) error {
 	return e
 }
 
-// runLevelTask raises the cluster's feature level when every member supports a higher level.
-// Members that are down or awaiting approval count too, because they will also apply the log.
+// runLevelTask raises the cluster's feature level when every member supports a higher level. That
+// includes members that are down or awaiting approval, because they will also apply the log.
 func (n *Node) runLevelTask(ctx context.Context, t *Term) {
 	n.replica.Reconcile(ctx, func() error {
 		members := n.store.Members()

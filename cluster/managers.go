@@ -13,12 +13,13 @@ import (
 // KeyManager is the part of a node's key management that other packages may use. It gives no access
 // to the root key or to shares. The methods are documented at keys.Manager.
 type KeyManager interface {
-	// Unsealing by key holders.
+	// Methods for unsealing the node with the shares of key holders.
 	Progress() UnsealProgress
 	CheckShare(text string) (ShareHolder, error)
 	SubmitShare(ctx context.Context, text string) (UnsealProgress, error)
 
-	// Key rotation. The caller authorizes and proposes the returned records.
+	// Methods for key rotation. The caller must authorize and propose any Raft log record that they
+	// return.
 	CheckRotatable(subject string) error
 	VaultKeyBody(vault string) (fsm.KeyAdd, error)
 	KeyHoldersBody(recipients []string, threshold int) (fsm.KeyHoldersPropose, error)
@@ -37,14 +38,15 @@ type MembershipManager interface {
 	Attest(ctx context.Context, m fsm.Member, roots *x509.CertPool) (attest.Result, error)
 	Stabilize() time.Duration
 
-	// Membership changes. The caller authorizes and proposes the returned records.
+	// Methods for membership changes. They return Raft log records, which the caller must authorize
+	// and propose.
 	NewJoinToken(node string, fingerprint [32]byte, ttl time.Duration, nonVoter bool) (string, fsm.JoinTokenPut, error)
 	ApproveBody(id string, key []byte) (fsm.MemberApprove, error)
 	QuarantineBody(id string, on bool) (fsm.Quarantine, error)
 	VoteBody(id string, voter bool) (fsm.MemberVote, error)
 	MembershipBody(m fsm.Membership) (fsm.MembershipSet, error)
 
-	// Checks that keep a change from losing quorum.
+	// Checks that prevent a membership change from costing the cluster its quorum.
 	CheckQuorumWithout(ctx context.Context, id string, removed bool) error
 	IsLastTrustedVoter(id string) bool
 	VoterReadSet() []string

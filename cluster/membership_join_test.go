@@ -76,20 +76,22 @@ func TestJoinTokens(t *testing.T) {
 	if err := join(imposter, good); !errors.Is(err, cluster.ErrJoinToken) {
 		t.Errorf("another key with a used token: %v", err)
 	}
-	// An unapproved member gets no vote and no share.
+	// An unapproved member does not become a voter and gets no share of the root key.
 	c.Await("the state to arrive", func() bool { return second.Initialized() })
 	if s := first.Status(); len(s.Members) != 2 || s.Members[1].Voter {
 		t.Fatalf("unapproved member votes: %+v", s.Members)
 	}
-	// The same node retries after the response was lost: from scratch, with the same token and key.
+	// Simulate a lost join response: the same node joins again from scratch, with the same token
+	// and key.
 	c.Forget(second)
 	if err := join(second, good); err != nil {
 		t.Errorf("join again with the same token and key: %v", err)
 	}
 }
 
-// A node was admitted with a wrong address, at which the leader cannot reach it. With the correct
-// address it can join using the same token, or a new token if it was removed meanwhile.
+// A node joins with a wrong address, so the leader cannot reach it. The node can then join again
+// with the correct address and the same token. If it was removed in the meantime, it uses a new
+// token.
 func TestJoinFromAWrongAddress(t *testing.T) {
 	t.Parallel()
 	for name, removed := range map[string]bool{"the same token": false, "removed, and another token": true} {
@@ -141,7 +143,7 @@ func mistype(text string) string {
 	return string(b)
 }
 
-// withSecret returns a valid token text with a secret that the cluster does not know.
+// withSecret returns a well-formed copy of token whose secret is unknown to the cluster.
 func withSecret(t *testing.T, token string) string {
 	t.Helper()
 	other, err := cluster.TokenWithOtherSecret(token)
@@ -165,7 +167,8 @@ func TestInitTwice(t *testing.T) {
 	}
 }
 
-// A removed node is disconnected immediately, and the root key of which it held a share is rotated.
+// A removed node is disconnected immediately. The root key is rotated, because the node held a
+// share of it.
 func TestRemoveRotatesTheRoot(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{Nodes: 4})
@@ -229,8 +232,9 @@ func TestRemovedLeaderDropsItsKeys(t *testing.T) {
 	c.Must(record("list"))
 }
 
-// The last remaining member rotates the root key too, because the removed members' shares can
-// recover the old one. It gets no new share, so key holders have to unseal it.
+// When a cluster shrinks to one member, that member still rotates the root key, because the removed
+// members' shares can recover the old key. The member gets no share of the new key, so key holders
+// have to unseal the node.
 func TestShrinkToOneRotatesTheRoot(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{})

@@ -39,8 +39,8 @@ func blocker(t *testing.T, c *clustertest.Cluster) {
 	}
 }
 
-// All nodes restart with other addresses. They find each other through the configured seeds and
-// unseal each other. Then the state has the new addresses.
+// All nodes restart with new addresses. They find each other through the configured seed addresses
+// and unseal each other. Afterwards, the replicated state contains the new addresses.
 func TestAllNodesMove_Slow(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{Seeds: true})
@@ -117,8 +117,8 @@ func TestAllNodesMoveAndGossip_Slow(t *testing.T) {
 	c.Await("the third to be found", func() bool { return everybodyUnsealed(c) && everyAddress(c) })
 }
 
-// One node restarts with another address, without seeds and gossip. It finds the others at their
-// old addresses, and asks them for the leader.
+// One node restarts with a new address, and has neither seed addresses nor gossip. It reaches the
+// other nodes at their unchanged addresses, and asks them who the leader is.
 func TestOneNodeMoves(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{})

@@ -60,9 +60,9 @@ func quarantine(t *testing.T, c *clustertest.Cluster, id string, on bool) {
 		Audits: []fsm.Audit{{Action: "quarantine", Resource: "node/" + id, Decision: fsm.Allowed}}})
 }
 
-// A node that has never been unsealed cannot verify the member list itself. It releases its share
-// to the members that the leader listed when it sent the share. With five nodes, unsealing may need
-// the shares of two such nodes.
+// A node that has never been unsealed cannot verify the member list itself. When the leader sends
+// such a node its root key share, the leader also lists the members to which the node may give that
+// share. In a cluster of five, unsealing may need the shares of two such nodes.
 func TestFiveNodesUnsealEachOther_Slow(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{Nodes: 5})

@@ -69,8 +69,8 @@ func TestReplace_Slow(t *testing.T) {
 			if got := holders(c); !slices.Equal(got, []string{"n1", "n2", "n3"}) {
 				t.Errorf("shares are held by %v", got)
 			}
-			// The replacement votes, signs checkpoints and releases its share, so it forms a quorum
-			// with one other node.
+			// The replacement node votes, signs audit checkpoints and provides its root key share
+			// for unsealing, so it forms a quorum with one other node.
 			size := c.Leader().Store().AuditSize()
 			awaitCheckpoint(c, c.Leader(), "it to sign a checkpoint", func(cp fsm.Checkpoint) bool {
 				return cp.Size >= size && slices.ContainsFunc(cp.Signatures, func(s fsm.Signature) bool {

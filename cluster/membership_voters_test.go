@@ -63,8 +63,8 @@ func memberOf(s cluster.Status, id string) cluster.MemberStatus {
 }
 
 // A node that joined as a non-voter replicates the log, unseals and serves clients, but has no
-// share. Promotion gives it a share and a vote. Demotion takes away the share first, and then the
-// vote.
+// share of the root key. Promotion gives it a share and a vote. Demotion removes the share first,
+// and then the vote.
 func TestNonVoter_Slow(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{})
@@ -133,7 +133,8 @@ func TestNonVoter_Slow(t *testing.T) {
 	c.Must(record("list"))
 }
 
-// When only one voter is left, it has no share, and key holders have to unseal from then on.
+// When only one voter is left, it gets no root key share for auto-unseal. From then on, key holders
+// have to unseal it.
 func TestDemoteToOne(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{})
@@ -187,8 +188,8 @@ func TestCheckQuorumWithout(t *testing.T) {
 			Unreachable: []string{down.ID}, Reachable: 2, Needed: 3, DemoteFirst: true,
 		}},
 		"the dead one is demoted": {down.ID, false, nil},
-		// A demotion first creates new key shares, and three reachable voters must prove that they
-		// have received theirs.
+		// A demotion first creates new root key shares. Three voters must be reachable to prove
+		// that they have received their shares.
 		"a live one is demoted": {
 			up.ID, false, &cluster.QuorumError{Unreachable: []string{down.ID}, Reachable: 2, Needed: 3},
 		},
@@ -207,8 +208,8 @@ func TestCheckQuorumWithout(t *testing.T) {
 	}
 }
 
-// While one member is being demoted, the remaining quorum may depend on another member. That member
-// cannot be removed until the demotion has finished.
+// While member A is being demoted, the quorum may depend on member B. In that case B cannot be
+// removed until A's demotion has finished.
 func TestCheckQuorumDuringDemotion_Slow(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{Nodes: 5})
@@ -264,7 +265,8 @@ func TestCleanUp_Slow(t *testing.T) {
 	if why != 2 {
 		t.Errorf("%d records say why a member was removed, want 2", why)
 	}
-	// A third dead node is not removed, because two voters could not tolerate any failure.
+	// A third dead node is not removed. That would leave two voters, which cannot tolerate any
+	// failure.
 	for _, n := range c.Running() {
 		if n != leader {
 			c.Kill(n)
@@ -308,9 +310,9 @@ func TestForgedSettings(t *testing.T) {
 	}
 }
 
-// An attacker approves a member by editing a disk. If an operator then promotes, quarantines or
-// approves that member, the request must be rejected. Otherwise the new MAC would legitimize the
-// edit.
+// An attacker marks a member as approved by editing the state on disk. If an operator then
+// promotes, quarantines or approves that member, the request must be rejected. The request would
+// compute a new MAC over the member's row, which would make the attacker's edit valid.
 func TestForgedMember(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{})

@@ -139,9 +139,9 @@ func (n *Node) start() (err error) {
 	return nil
 }
 
-// Close stops the node. A leader first tries to transfer leadership until ctx is done. Callers
-// whose record is being committed get *UnknownOutcomeError, and callers whose record is still
-// queued get ErrShutdown.
+// Close stops the node. A leader first tries to transfer leadership, and gives up when ctx is done.
+// Pending Propose calls return *UnknownOutcomeError if their record is being committed, and
+// ErrShutdown if it is still queued.
 func (n *Node) Close(ctx context.Context) error {
 	if n.closed.Swap(true) {
 		return nil
@@ -172,11 +172,13 @@ func (n *Node) Initialized() bool { return n.replica.Initialized() }
 // only committing a record proves leadership.
 func (n *Node) IsLeader() bool { return n.replica.IsLeader() }
 
-// DiskFull reports whether this node, as the leader, rejects the requests of jobs with ErrDiskFull.
+// DiskFull reports whether the disk is so full that this node, if it is the leader, rejects
+// requests from jobs with ErrDiskFull.
 func (n *Node) DiskFull() bool { return n.admit(func() bool { return false }) != nil }
 
-// Stalled returns an error if Raft's main loop, the state machine or the proposer has stopped
-// making progress. It never blocks, whereas other methods of a stalled node may.
+// Stalled returns an error if Raft's main loop, the state machine or the goroutine that proposes
+// records has stopped making progress. Stalled never blocks, but other methods may block on a
+// stalled node.
 func (n *Node) Stalled() error { return n.replica.Stalled() }
 
 // Keys returns the node's key manager.

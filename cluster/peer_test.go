@@ -12,7 +12,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// A member can forward only records about itself, and the leader builds their audit records.
+// A member can forward a Raft record to the leader only if the record is about that member. The
+// leader builds the audit record for it.
 func TestForwardedRecords(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{})
@@ -60,8 +61,8 @@ func TestForwardedRecords(t *testing.T) {
 	}
 }
 
-// If the cluster is sealed while a node is being unsealed, the node stays sealed. Distributing the
-// root key to other members never undoes a seal.
+// If the cluster is sealed while a node is being unsealed, the node stays sealed. Sending the root
+// key from one member to another never reverses the sealing of the cluster.
 func TestSealStands(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{})
@@ -100,7 +101,8 @@ func TestSealStands(t *testing.T) {
 	}
 }
 
-// A node accepts a new share only from the leader, and only for the reshare in progress.
+// A node accepts a new root key share only from the leader, and only if the share belongs to the
+// redistribution of shares that is in progress.
 func TestPushedShares(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{})
@@ -167,8 +169,8 @@ func TestRootKeyDistribution(t *testing.T) {
 	}
 }
 
-// A follower forwards audit records about its clients to the leader. The records name the follower,
-// and the leader accepts only certain kinds.
+// A follower forwards audit records about its clients to the leader. Each record names the
+// follower. The leader accepts only certain kinds of records.
 func TestForwardRecord(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{})
@@ -268,7 +270,8 @@ func TestForwardRecord(t *testing.T) {
 // Untrusted members cannot forward records about clients.
 func TestForwardRecordNeedsTrustedMember(t *testing.T) {
 	t.Parallel()
-	// A cluster of two voters has no node shares for auto-unseal, so a restarted node stays sealed.
+	// In a cluster of two voters, the nodes hold no root key shares for auto-unseal, so a restarted
+	// node stays sealed.
 	c := clustertest.New(t, clustertest.Options{Nodes: 2})
 	c.Init()
 	leader, member := c.Nodes[0], c.Nodes[1]

@@ -132,8 +132,9 @@ func (l *memberLimiter) allow(id string, every rate.Limit, burst, cost int) erro
 	}
 	limiter := l.buckets[id]
 	if limiter == nil {
-		// Delete the full token buckets, so that buckets of removed members do not accumulate. This
-		// loses nothing, because a new bucket starts full.
+		// Delete the token buckets that are full, so that buckets of removed members do not
+		// accumulate. Deleting a full bucket does not affect rate limiting, because a new bucket
+		// also starts full.
 		maps.DeleteFunc(l.buckets, func(_ string, b *rate.Limiter) bool { return b.Tokens() >= float64(b.Burst()) })
 		limiter = rate.NewLimiter(every, burst)
 		l.buckets[id] = limiter

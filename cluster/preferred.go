@@ -10,14 +10,14 @@ import (
 	"github.com/hizo/hizo/cluster/peerpb"
 )
 
-// preference holds the temporary overrides of Config.PreferredLeader. Elections ignore that
-// setting. Instead, the elected leader transfers leadership to a preferred voter that has been
-// healthy for Config.ReturnAfter.
+// preference holds temporary overrides of Config.PreferredLeader. That setting does not affect Raft
+// elections. Instead, whichever node is elected transfers leadership to a preferred voter once that
+// voter has been healthy for Config.ReturnAfter.
 type preference struct {
 	pinnedTerm atomic.Uint64 // term in which an operator chose this node as leader
 	yielded    atomic.Bool   // set when an operator moves leadership away from this node for maintenance
-	// If this node lost leadership soon after gaining it, it is not a preferred leader until
-	// cooldownUntil.
+	// cooldownUntil is set when this node loses leadership soon after gaining it. Until that time,
+	// the node does not act as a preferred leader.
 	cooldownUntil atomic.Pointer[time.Time]
 }
 
@@ -25,20 +25,22 @@ const (
 	// how many times a preferred leader's health is checked during Config.ReturnAfter
 	preferredChecks      = 12
 	preferredCallTimeout = 3 * time.Second
-	// cooldown after a failed leadership transfer or a short term, as a multiple of
-	// Config.ReturnAfter
+	// cooldownFactor times Config.ReturnAfter is the length of the cooldown that follows a failed
+	// leadership transfer or a short term as leader.
 	cooldownFactor = 10
 )
 
-// isPreferred reports whether this node is currently a preferred leader. It must be configured as
-// one, not be in a cooldown, and not have given up leadership at an operator's request.
+// isPreferred reports whether this node is currently a preferred leader. Config.PreferredLeader
+// must be set. The result is still false during a cooldown, or if an operator has moved leadership
+// away from this node.
 func (n *Node) isPreferred() bool {
 	rests := n.preference.cooldownUntil.Load()
 	return n.cfg.PreferredLeader && !n.preference.yielded.Load() && (rests == nil || time.Now().After(*rests))
 }
 
-// couldLead reports whether this node is healthy enough to be the leader: it is unsealed, has disk
-// space and a working seal device, and a majority of the voters confirms its clock.
+// couldLead reports whether this node is healthy enough to be the leader. The node must be
+// unsealed, and have free disk space and a working seal device. A majority of the voters must also
+// confirm that its clock is correct.
 func (n *Node) couldLead(ctx context.Context) bool {
 	if n.keys.Sealed() || n.replica.Disk.Status().Low || n.sealHealth.Load().Failing() ||
 		n.checkSeal(ctx, false) != nil { // the stored result is a few seconds old
@@ -61,8 +63,9 @@ func (n *Node) coolDownAfterShortTerm(began time.Time) {
 // current term.
 func (n *Node) KeepLeadership() { n.preference.pinnedTerm.Store(n.replica.Raft.CurrentTerm()) }
 
-// overridePreference keeps the preferred-leader logic from undoing an operator's leadership
-// transfer. The `to` argument is the ID of the new leader that the operator chose, or empty.
+// overridePreference is called for an operator's leadership transfer. It prevents leadership from
+// returning automatically to a preferred leader. The `to` argument is the ID of the new leader, or
+// empty if the operator did not choose one.
 func (n *Node) overridePreference(to string) {
 	if to == "" {
 		n.preference.yielded.Store(true)

@@ -14,7 +14,8 @@ import (
 
 const returnAfter = 650 * time.Millisecond
 
-// unhealthySeal signs, but fails its health check.
+// unhealthySeal is a seal device that can still sign, but fails its health check while `sick` is
+// true.
 type unhealthySeal struct {
 	seal.Seal
 	sick *atomic.Bool
@@ -71,8 +72,9 @@ func TestLeadershipReturnsToAFitNode_Slow(t *testing.T) {
 	noElection(c, "the last term of the preferred node was short")
 }
 
-// Leadership does not return to a preferred leader that is sealed. The test uses two voters,
-// because such a cluster has no node shares for auto-unseal, so a restarted node stays sealed.
+// Leadership does not return to a preferred leader that is sealed. The test uses two voters to keep
+// a restarted node sealed: in a cluster that small, the nodes hold no root key shares for
+// auto-unseal.
 func TestLeadershipDoesNotReturnToASealedNode(t *testing.T) {
 	t.Parallel()
 	c := clustertest.New(t, clustertest.Options{

@@ -6,8 +6,9 @@ import (
 	"github.com/hizo/hizo/cluster/clustertest"
 )
 
-// Followers proxy client connections to the leader's peer port, which tells the leader the clients'
-// addresses. An unapproved node proxies them to the leader's client port instead.
+// A follower proxies client connections to the leader's peer port. Over that port, the leader also
+// learns each client's address. An unapproved node proxies the connections to the leader's client
+// port instead.
 func TestProxyTarget(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{})

@@ -22,13 +22,15 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// stopped is the data of a stopped node, opened as hizod recover does.
+// stopped is the data directory of a stopped node, opened in the same way as by the `hizod recover`
+// command.
 type stopped struct {
 	*recovery.Offline
 	close func()
 }
 
-// offline opens a stopped node as hizod recover does.
+// offline opens the data directory of a stopped node in the same way as the `hizod recover`
+// command.
 func offline(t *testing.T, n *clustertest.Node) stopped {
 	t.Helper()
 	s, err := software.Open(filepath.Join(n.Dir, "seal"))
@@ -72,10 +74,10 @@ func note(c *clustertest.Cluster, i int) {
 	}}})
 }
 
-// Three of five nodes are lost. The survivor with the newest log continues alone, and audits the
-// recovery. Key holders unseal it. The other survivor follows it, and gets the new root key through
-// a reshare. All records that either survivor had are preserved. A lost node that comes back is no
-// longer a member.
+// Three of five nodes are lost. The survivor with the newest log becomes the only voter, and writes
+// an audit record of the recovery. Key holders unseal it. The other survivor follows it, and gets
+// the new root key when the key shares are redistributed. No record that either survivor had is
+// lost. A lost node that comes back is no longer a member.
 func TestRecoverFromLostQuorum_Slow(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{Nodes: 5})
@@ -164,8 +166,9 @@ func TestRecoverFromLostQuorum_Slow(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	// The recovery crashes after Begin: the node refuses to start, and the recovery can be resumed.
-	// It crashes again before it records its completion, and can be resumed once more.
+	// Simulate two crashes. After a crash that follows Begin, the node does not start, and the
+	// recovery can be resumed. After a second crash, just before the recovery is marked as
+	// complete, it can be resumed again.
 	end := ahead.State
 	if err := ahead.Begin(t.Context(), plan, time.Now()); err != nil {
 		t.Fatal(err)
@@ -192,8 +195,7 @@ func TestRecoverFromLostQuorum_Slow(t *testing.T) {
 		o.close()
 	}
 	// An operator might believe that the recovery failed, and retry it on the other survivor. That
-	// would create two leaders, so the recovered node must refuse to take part in a second
-	// recovery.
+	// would create two leaders, so the recovered node must reject any step of a second recovery.
 	ahead = offline(t, newest)
 	if _, err := ahead.Report(time.Now()); !errors.Is(err, recovery.ErrRecoveredHere) {
 		t.Errorf("a node that goes on alone reports to another one: %v", err)
@@ -206,8 +208,8 @@ func TestRecoverFromLostQuorum_Slow(t *testing.T) {
 	c.Nodes = []*clustertest.Node{newest, other}
 	c.Restart(newest)
 	c.Await("the abandoned nodes to be removed", func() bool {
-		// check for the recovery too, because the member count is also briefly 2 while the node
-		// replays its log
+		// The member count alone does not show that the recovery is complete: it is also briefly 2
+		// while the node replays its log. So also wait for the recovery record.
 		_, ok := newest.Store().Recovery()
 		return ok && newest.IsLeader() && len(newest.Store().Members()) == 2
 	})
@@ -227,7 +229,8 @@ func TestRecoverFromLostQuorum_Slow(t *testing.T) {
 			t.Errorf("record %d, which was acknowledged, is lost", i)
 		}
 	}
-	// The survivor cannot auto-unseal, because too many shares were lost with the other nodes.
+	// The survivor cannot auto-unseal, because the lost nodes held too many of the root key's
+	// shares.
 	if s := newest.Status(); !s.Sealed {
 		t.Error("the survivor unsealed itself with one share of three")
 	}
@@ -310,8 +313,8 @@ func TestRecoverBehindAnUnappliedRemoval(t *testing.T) {
 	recovered(t, c, keep, lost)
 }
 
-// Only a non-voter survives. It may recover the cluster only if the surviving voters are not a
-// majority.
+// The only survivor is a non-voter. A non-voter may recover the cluster only if the voters have
+// lost their quorum.
 func TestRecoverOnANodeWithoutAVote(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{Nodes: 3})
@@ -323,8 +326,8 @@ func TestRecoverOnANodeWithoutAVote(t *testing.T) {
 	c.Await("the fourth node to be unsealed and to have it all", func() bool {
 		return n.Initialized() && !n.Status().Sealed && n.Store().Position() == c.Leader().Store().Position()
 	})
-	// Stop the leader after the other voters. Otherwise a new leader would begin its term with an
-	// entry that this node might not receive.
+	// Stop the leader last. If it stopped first, the other voters would elect a new leader. That
+	// leader would append an entry, which the non-voter might not receive.
 	leader := c.Leader()
 	for _, m := range voters {
 		if m != leader {

@@ -8,8 +8,9 @@ import (
 	"github.com/hizo/hizo/cluster/recovery"
 )
 
-// A clock may be up to two days ahead of the newest known time. Beyond that, the operator has to
-// confirm it with another clock.
+// At a restore, the machine's clock may be up to two days ahead of the backup or the checkpoint,
+// whichever is newer. If it is further ahead, the operator has to confirm the time from another
+// clock.
 func TestCheckRestoreTime(t *testing.T) {
 	t.Parallel()
 	const day = 24 * time.Hour

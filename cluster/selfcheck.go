@@ -14,13 +14,15 @@ import (
 const (
 	selfCheckInterval = 2 * time.Second
 	selfCheckTimeout  = 2 * time.Second
-	// A snapshot is overdue when the log after the last one exceeds both this size and twice
+	// overdueSnapshotBytes is a threshold for the size of the Raft log since the last snapshot. The
+	// next snapshot is overdue when that size exceeds both this threshold and twice
 	// Config.SnapshotBytes.
 	overdueSnapshotBytes = 512 << 20
 )
 
-// selfCheck holds the results of the checks that can block. They run in the background, so that a
-// node can respond to the leader's health poll while a file system hangs.
+// selfCheck caches the results of the health checks that can block. Those checks run in the
+// background, so that the node can respond to the leader's health poll even while a file system
+// hangs.
 type selfCheck struct {
 	checkServices atomic.Pointer[func() *Services]
 
@@ -34,8 +36,8 @@ func (c *selfCheck) isMissing(id string) bool {
 	return missing != nil && slices.Contains(*missing, id)
 }
 
-// ReportServices sets the function that describes the services of this node for its Report. The
-// node calls it now, and then every two seconds.
+// ReportServices registers the function that provides the status of this node's services for the
+// node's health Report. The node calls the function immediately, and then every two seconds.
 func (n *Node) ReportServices(check func() *Services) {
 	n.self.checkServices.Store(&check)
 	n.self.services.Store(check())
@@ -64,8 +66,9 @@ func (n *Node) selfCheckLoop() {
 	}
 }
 
-// findMissingVoters returns the other voters that do not respond. While there is a leader it calls
-// nobody and returns nil, because the leader polls all members.
+// findMissingVoters polls the other voters and returns those that do not respond. If the cluster
+// has a leader, findMissingVoters returns nil without polling, because the leader already polls all
+// members.
 func (n *Node) findMissingVoters() []string {
 	if n.replica.Leader().ID != "" {
 		return nil
@@ -82,8 +85,9 @@ func (n *Node) findMissingVoters() []string {
 
 func servesWeb(r *Report) bool { return r.GetServices().GetWebServing() }
 
-// runWebLeaderTask transfers leadership while this leader cannot serve the web UI and a healthy
-// voter can. Followers forward browsers to the leader, so the web UI would be down on all nodes.
+// runWebLeaderTask transfers leadership if this leader cannot serve the web UI and a healthy voter
+// can. Followers forward browser requests to the leader, so without the transfer the web UI would
+// be down on all nodes.
 func (n *Node) runWebLeaderTask(ctx context.Context) {
 	const pause, afterTransfer = 500 * time.Millisecond, 10 * time.Second
 	for range replica.Every(ctx, pause) {
@@ -98,8 +102,8 @@ func (n *Node) runWebLeaderTask(ctx context.Context) {
 	}
 }
 
-// couldServeWeb reports whether a voter can serve the web UI, and has no reason of its own to
-// transfer leadership again.
+// couldServeWeb reports whether a voter can serve the web UI and is healthy enough to stay the
+// leader after a transfer.
 func (n *Node) couldServeWeb(id string) bool {
 	m, _ := n.store.Member(id)
 	o := n.membership.Observed(id)

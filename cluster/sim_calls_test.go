@@ -53,9 +53,9 @@ func simWritten(e history.Event, r fsm.Result, err error) history.Event {
 	return e
 }
 
-// simReveal builds the record for reading a secret. The record depends on the given login, unless
-// the login is "". Like package api/gate, simReveal denies the read immediately if the login is not
-// in the node's state.
+// simReveal builds the command that reads a secret. If login is not empty, the read requires that
+// login to be valid. Like package api/gate, simReveal then denies the read immediately if the login
+// is not in the node's state.
 func simReveal(store *fsm.Store, path, login string) (cmd fsm.Command, rejected bool) {
 	cmd = (&fsmtest.Builder{}).Read(simPrincipal, fsm.Ref{Vault: "v", Path: path})
 	if login == "" {
@@ -145,7 +145,8 @@ func simVerify(store *fsm.Store, events []history.Event) (linear, rejected int, 
 	return linear, rejected, append(violations, simInOrder(store)...)
 }
 
-// simRecorded returns a violation unless the audit log contains the record of a secret read.
+// simRecorded checks that the audit log contains the record of the secret read e. It returns a
+// violation if the record is missing.
 func simRecorded(store *fsm.Store, e history.Event) []string {
 	for r, err := range store.AuditRecords(e.Audit, e.Audit+1) {
 		if err == nil && r.Action == "reveal" && r.Resource == e.Key && r.Version == e.Version &&
@@ -158,8 +159,9 @@ func simRecorded(store *fsm.Store, e history.Event) []string {
 	return []string{fmt.Sprintf("audit: record %d of a release is not there", e.Audit)}
 }
 
-// simInOrder returns a violation for each secret read in the audit log that precedes its login or
-// follows the login's revocation. Clients could not observe this order themselves.
+// simInOrder checks the order of the audit log. Each secret read must come after the login that it
+// used, and before that login's revocation. simInOrder returns a violation for each read that does
+// not. Clients cannot observe this order themselves.
 func simInOrder(store *fsm.Store) (violations []string) {
 	in := map[string]bool{simPrincipal: true}
 	for r, err := range store.AuditRecords(0, store.AuditSize()) {

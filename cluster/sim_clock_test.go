@@ -20,9 +20,10 @@ import (
 	"github.com/hizo/hizo/fsm/fsmtest"
 )
 
-// TestSimClocks_Slow tries every minority of three and of five voters, with n1 as the leader. Each
-// voter in the minority has a wrong clock or is down, in every combination. Cluster time must stay
-// correct, and the cluster must stay available.
+// TestSimClocks_Slow makes a minority of the voters faulty, in clusters of three and five voters
+// with n1 as the leader. Each faulty voter has a wrong clock or is down. The test tries every
+// minority and every combination of faults. Cluster time must stay correct, and the cluster must
+// stay available.
 func TestSimClocks_Slow(t *testing.T) {
 	for _, size := range []int{3, 5} {
 		for _, by := range []time.Duration{2 * time.Hour, 4 * time.Minute, -2 * time.Hour} {
@@ -59,8 +60,9 @@ func TestSimClocksJump(t *testing.T) {
 	})
 }
 
-// A node signs a clock reading only for its own current state. Otherwise a leader could collect
-// signed readings for a future state, and use them once it has created that state.
+// A node's signed clock reading is bound to a cluster state, and the node signs only for the state
+// that it currently has. Otherwise a leader could collect signed readings for a future state, and
+// use those stale readings once it has created that state.
 func TestSimClocksSignOwnStateOnly(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newClockSim(t, 3)
@@ -80,8 +82,8 @@ func newClockSim(t *testing.T, size int) *simCluster {
 	w := newSimCluster(t, 1, size)
 	w.taskOpens = true
 	w.task = func(ctx context.Context, n *simNode, term uint64) {
-		// NewTerm gets a nil Leader. Only the ticks of an idle cluster use it, and this cluster is
-		// never idle.
+		// Passing a nil Leader to NewTerm is safe. The clock task uses the Leader only to advance
+		// the time of an idle cluster, and this cluster is never idle.
 		d := clock.NewTask(w.clocks(n), n.proposer, NewTerm(nil, term, nil), func(to string) {
 			n.transferTo(raft.ServerID(to))
 		})
@@ -145,8 +147,8 @@ func (w *simCluster) makeFirstLeader() {
 	w.t.Fatal("n1 does not lead")
 }
 
-// clocks returns a node's clock monitor. Nodes with wrong clocks respond to it first, and dead
-// nodes never respond.
+// clocks returns the clock monitor of node n. When the monitor polls the other nodes, those with
+// wrong clocks respond first, and dead nodes never respond.
 func (w *simCluster) clocks(n *simNode) *clock.Monitor {
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -35,7 +35,8 @@ func (l *simLog) had(e *raft.Log) bool {
 	return ok
 }
 
-// open deletes a log that ends before the newest snapshot, as logstore.Open does.
+// open prepares the log when a node starts. Like logstore.Open, it deletes all entries if the log
+// ends before the newest snapshot.
 func (l *simLog) open(snapshot func() (index, term uint64)) {
 	l.snapshot = snapshot
 	at, _ := snapshot()
@@ -244,8 +245,8 @@ func (s diskScenario) oneVoter() {
 	_ = s.leader.raft.Shutdown().Error()
 }
 
-// The new leader sends the deposed leader the same entry that the deposed leader is still writing
-// to disk.
+// A leader is deposed while it is still writing an entry to disk. The new leader then sends it that
+// same entry.
 func (s diskScenario) deposed() {
 	e, _ := s.propose()
 	id, to := []byte(s.others[0].id), s.leader.trans.LocalAddr()

@@ -18,8 +18,9 @@ import (
 	"github.com/hizo/hizo/fsm/fsmtest"
 )
 
-// Clean-up of unreachable members under repeated partitions, in a cluster of five nodes. Some
-// partitions are shorter than the clean-up timeout, and some are longer.
+// simCleanUp is how long a member must be unreachable before the leader removes it. The simulation
+// in this file partitions a five-node cluster repeatedly, sometimes for less than this timeout and
+// sometimes for longer.
 const simCleanUp = 4 * time.Second
 
 func TestSimCleanUp_Slow(t *testing.T) {
@@ -47,8 +48,8 @@ func TestSimCleanUp_Slow(t *testing.T) {
 	}
 }
 
-// cleanUpSim is a simulated cluster whose members are removed by clean-up. Its first node is never
-// partitioned for long, so it is still a member at the end.
+// cleanUpSim is a simulated cluster whose leader automatically removes unreachable members. The
+// first node is never partitioned for long, so it is still a member at the end.
 type cleanUpSim struct {
 	*simCluster
 	partitionedSince map[[2]int]time.Time // start of the current partition, by pair of nodes
@@ -57,8 +58,8 @@ type cleanUpSim struct {
 	removed          int
 }
 
-// isMember reports whether the second node is a member according to the first node's state. The
-// real transport rejects non-members.
+// isMember reports whether node `of` is a member according to the state of node `at`. The
+// simulation uses it to reject connections from non-members, as the real transport does.
 func (v *cleanUpSim) isMember(at, of *simNode) bool {
 	if _, founded := at.store.Cluster(); !founded || !at.up {
 		return true
@@ -187,8 +188,8 @@ func (v *cleanUpSim) applyChange(ctx context.Context, n *simNode, term uint64, c
 // partition is an interval during which two nodes could not reach each other.
 type partition struct{ since, until time.Time }
 
-// checkRemoval fails the test if the leader could have reached the member within the clean-up
-// timeout.
+// checkRemoval is called when leader n removes the member id as unreachable. It fails the test if n
+// could have reached that member within the last simCleanUp.
 func (v *cleanUpSim) checkRemoval(n *simNode, id string) {
 	v.mu.Lock()
 	defer v.mu.Unlock()

@@ -79,14 +79,15 @@ type simCluster struct {
 	calls, linear, rejected int
 
 	task func(ctx context.Context, n *simNode, term uint64) // leader task; may be nil
-	// reports whether the first node accepts connections from the second; nil accepts all
+	// admits reports whether node `at` accepts connections from node `of`. If admits is nil, all
+	// connections are accepted.
 	admits func(at, of *simNode) bool
 
 	taskOpens bool // whether the leader task opens the proposer itself
 }
 
-// simNode is a simulated node. A crash preserves the completed appends to its log, the synced data
-// of its state, and part of the unsynced data.
+// simNode is a simulated node. After a simulated crash, its Raft log keeps all completed appends.
+// Its state store keeps all synced data and part of the unsynced data.
 type simNode struct {
 	number int
 	id     raft.ServerID
@@ -174,7 +175,8 @@ func (w *simCluster) start(n *simNode, bootstrap bool) {
 	w.updateLinks()
 }
 
-// followLeadership opens and closes the proposer with each term, as Node.lead does.
+// followLeadership opens the node's proposer when the node becomes the leader, and closes it when
+// the node loses leadership, as Node.lead does.
 func (w *simCluster) followLeadership(n *simNode, notify <-chan bool, stop <-chan struct{}) {
 	end := func() {}
 	defer func() { end() }()
@@ -492,7 +494,7 @@ func (w *simCluster) put(ctx context.Context, e history.Event, path string, cas 
 	return simWritten(e, r, err)
 }
 
-// reveal reads a secret, using the given login unless it is empty.
+// reveal reads a secret. If login is not empty, the read uses that login.
 func (w *simCluster) reveal(ctx context.Context, e history.Event, path, login string) history.Event {
 	rejected := false
 	r, err := w.call(ctx, func(store *fsm.Store) (cmd fsm.Command) {
@@ -502,8 +504,8 @@ func (w *simCluster) reveal(ctx context.Context, e history.Event, path, login st
 	return simReleased(e, r, rejected, err)
 }
 
-// runSessionClient logs in, lets two clients use the token, and revokes it while they keep trying
-// to use it.
+// runSessionClient repeatedly logs in, gives the token to two clients, and revokes the token while
+// they are still using it.
 func (w *simCluster) runSessionClient(ctx context.Context, rng *rand.Rand) {
 	for n := 0; ctx.Err() == nil; n++ {
 		name := fmt.Sprintf("s%d", n)

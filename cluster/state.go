@@ -31,8 +31,8 @@ func (n *Node) followState() {
 	})
 }
 
-// followFiles handles the changes of the replicated state that require HSM calls. It destroys this
-// node's obsolete Shamir shares, and saves the list of verified members.
+// followFiles watches the replicated state and updates the node's local files, which requires HSM
+// calls. It destroys this node's obsolete Shamir shares, and saves the list of verified members.
 func (n *Node) followFiles() {
 	var members, cluster uint64
 	n.onStateChange(func() {

@@ -13,8 +13,8 @@ import (
 	"github.com/hizo/hizo/cluster/clustertest"
 )
 
-// Records that arrive during a leadership transfer wait. They are then committed, or their callers
-// are redirected to the new leader.
+// Records that are proposed during a leadership transfer wait until the transfer ends. Each record
+// is then either committed, or its caller is redirected to the new leader.
 func TestTransferUnderLoad(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{})
@@ -49,8 +49,8 @@ func TestTransferUnderLoad(t *testing.T) {
 			}
 		})
 	}
-	// A loaded machine may hold an unrelated election, so count only transfers between consecutive
-	// terms.
+	// On a busy machine, an unrelated election can overlap with a transfer. So count a transfer
+	// only if it raised the Raft term by exactly one.
 	for clean, tries := 0, 0; clean < 3; tries++ {
 		if tries == 15 {
 			t.Fatal("no three transfers without an election beside them")

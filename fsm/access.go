@@ -1,8 +1,9 @@
 package fsm
 
-// Break-glass access restores administrative access when no SecurityEngineer can log in. A user
-// generates a secret enrollment code, and gives only its hash to the key holders. Once the required
-// number of key holders have approved that hash, the user enrolls with the code.
+// Break-glass access restores administrative access when no user with the SecurityEngineer role can
+// log in. A user generates a secret enrollment code, and gives only its hash to the key holders
+// (the people who hold unseal shares). Once the required number of key holders have approved that
+// hash, the user enrolls with the code.
 
 // Access holds the key holders' approvals for break-glass access, and describes the last enrollment
 // that they granted.
@@ -26,8 +27,8 @@ type AccessApproval struct {
 }
 
 // AccessApprove is the command that replaces the stored break-glass approvals. The Enrollment field
-// is set only once enough key holders have approved. The node that proposes the command has already
-// verified their shares.
+// stays empty until enough key holders have approved. The node that proposes the command has
+// already verified the key holders' unseal shares.
 type AccessApprove struct {
 	Approvals  []AccessApproval
 	MAC        []byte // MAC of the Access object that results from this command

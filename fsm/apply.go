@@ -65,10 +65,12 @@ type outcome struct {
 	Result
 	versions []uint32 // the secret version to report in each of the command's audit records
 	detail   string   // Detail text for an audit record that Apply generates itself (see Kind.Action)
-	// withheld has one element for each of the command's audit records. An element is true if the
-	// secret was readable, but was not returned because another read in the command failed.
+	// withheld has one element for each of the command's audit records. An element is true if that
+	// record's secret was readable, but was not returned because another read in the same command
+	// failed.
 	withheld []bool
-	// replaced is true if the command is a retry whose result replaces that of the first attempt.
+	// replaced is true if the command is a client's retry, and its result replaces the stored
+	// result of the original request.
 	replaced bool
 	note     string // text that Apply appends to the audit record's detail
 }
@@ -96,8 +98,8 @@ func (t *tx) apply() Result {
 			out = outcome{Result: Result{Code: CodeLimit, Value: exceeded}}
 		}
 	}
-	// t.checked caches the objects that checkReads last found unchanged. Clear that cache, because
-	// a command other than a read may have changed them.
+	// t.checked caches the objects that checkReads last found unchanged. Any command other than
+	// ReadVersions may have changed those objects, so clear the cache.
 	if _, read := t.cmd.Body.(*ReadVersions); !read || t.first {
 		t.checked = nil
 	}
@@ -182,7 +184,8 @@ func (t *tx) wellFormed() bool {
 		}
 	}
 	if t.kind.Unaudited {
-		// this kind of command is never audited, so any audit record in it is forged
+		// Commands of this kind never have audit records. If the command supplies any, they are
+		// forged.
 		return len(cmd.Audits) == 0
 	}
 	if len(cmd.Audits) == 0 {
@@ -211,9 +214,10 @@ func (t *tx) wellFormed() bool {
 	return true
 }
 
-// checkReads implements optimistic concurrency control. The `reads` argument lists the objects on
-// which the command was based. If any of them has changed since, even earlier in the same Raft
-// entry, the command is rejected and must be built again.
+// checkReads implements optimistic concurrency control. The `reads` argument lists the objects that
+// the proposer read to build the command. If any of them has changed since, checkReads rejects the
+// command, and the proposer must build it again. This includes changes by earlier commands in the
+// same Raft entry.
 func (t *tx) checkReads(reads []Read) outcome {
 	checked := reads
 	for i := range reads {
@@ -229,8 +233,8 @@ func (t *tx) checkReads(reads []Read) outcome {
 			if !t.allowedAfterExpiry(token) {
 				return reject(CodeExpired)
 			}
-			// The token has expired, but this particular command may still use it. Don't cache the
-			// result, because the next command may not be allowed to.
+			// The token has expired, but the current command is still allowed to use it. Don't
+			// cache this check, because the next command may require an unexpired token.
 			checked = nil
 		}
 		if o != nil && !alive(t, o) {

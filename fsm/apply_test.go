@@ -208,7 +208,8 @@ func TestPutNeedsItsNumberAndKey(t *testing.T) {
 		t.Errorf("%+v", r)
 	}
 	w.want(fsm.CodeOK, put(-1, 3, 2))
-	// Two puts in one entry use the same version number, so the second is superseded.
+	// Two puts in one Raft entry use the same version number, so the second is rejected with
+	// CodeSuperseded.
 	results := w.apply(put(-1, 4, 2), put(-1, 4, 2))
 	if results[0].Code != fsm.CodeOK || results[1].Code != fsm.CodeSuperseded {
 		t.Errorf("%+v", results)
@@ -298,7 +299,8 @@ func TestRequestTakesEffectOnce(t *testing.T) {
 	if results[0].Duplicate || !results[1].Duplicate || results[1].Code != fsm.CodeOK {
 		t.Errorf("%+v", results)
 	}
-	// A retry gets the same rejection, even if the request would succeed now.
+	// A retry of a rejected request gets the stored rejection, even if the request would succeed
+	// now.
 	missing := w.do(&fsm.SecretDelete{Vault: "ml", Path: "later"})
 	w.want(fsm.CodeNotFound, missing)
 	w.ok(w.Put("ml", "later", 1))
@@ -404,7 +406,8 @@ func TestClusterTime(t *testing.T) {
 	if r := w.want(fsm.CodeOK, w.user("b")); r.Time != w.Time {
 		t.Errorf("%+v", r)
 	}
-	// A ClockJump must be the first record of its entry, and its target time is bounded too.
+	// A ClockJump must be the first command of its Raft entry. There is also a limit on the time
+	// that it can jump to.
 	w.Time += 1_000_000
 	results := w.apply(w.jump(w.Time), w.user("c"))
 	if results[0].Code != fsm.CodeOK || results[1].Code != fsm.CodeOK || results[1].Time != w.Time {
@@ -450,7 +453,7 @@ func TestLeaderTasksAreFencedByTerm(t *testing.T) {
 	w.want(fsm.CodeOK, c)
 }
 
-// A record that can't be decoded doesn't affect the others.
+// If one command in a Raft entry can't be decoded, the entry's other commands are still applied.
 func TestBadRecordStandsAlone(t *testing.T) {
 	w := newFixture(t)
 	good := func(n uint32) []byte { return fsm.EncodeCommand(w.Put("ml", "db", n)) }

@@ -8,8 +8,8 @@ import (
 // ArchiveObject describes the file or S3 object in which an audit sink has stored the audit records
 // [From, To). It is also the command that stores this description.
 //
-// This command is not audited, because its audit record would in turn have to be archived. It needs
-// no MAC, because the archive is read back and verified before it is trusted.
+// The command is not audited, because its audit record would in turn have to be archived. The
+// description needs no MAC, because the archive is read back and verified before it is trusted.
 type ArchiveObject struct {
 	Sink     [8]byte // ID of the sink
 	From, To uint64
@@ -37,7 +37,8 @@ func objArchived(sink [8]byte, from, to uint64) string {
 	return prefixArchived + string(sink[:]) + string(be64(to)) + string(be64(from))
 }
 
-// ArchiveObjects yields a sink's objects with To > seq, ordered by To. Objects may overlap.
+// ArchiveObjects yields the sink's archive objects that hold audit record seq or later records (To
+// > seq), ordered by To. The record ranges of the objects may overlap.
 func (s *Store) ArchiveObjects(sink [8]byte, seq uint64) iter.Seq[ArchiveObject] {
 	return func(yield func(ArchiveObject) bool) {
 		for _, o := range s.scan(prefixArchived+string(sink[:]), objArchived(sink, 0, seq+1)) {
@@ -49,9 +50,9 @@ func (s *Store) ArchiveObjects(sink [8]byte, seq uint64) iter.Seq[ArchiveObject]
 }
 
 // AuditRetentionStart returns when the retention period of audit record seq starts, in Unix
-// milliseconds. The result is normally `dated`, the record's timestamp. If a later clock correction
-// set cluster time back before that timestamp, the result is the corrected time. The errors are
-// those of AuditBefore.
+// milliseconds. The result is normally `dated`, the record's timestamp. If cluster time was later
+// set back to before that timestamp, the result is the time to which it was set back. The errors
+// are those of AuditBefore.
 func (s *Store) AuditRetentionStart(seq uint64, dated int64) (int64, error) {
 	mark, _ := read[clockMark](s, ObjClock)
 	before, err := s.AuditBefore(mark.Changed)

@@ -16,12 +16,12 @@ import (
 
 // AuditRecord is one leaf of the audit log's Merkle tree. Its LeafBytes method returns the
 // canonical encoding that the tree hashes (RFC 6962, section 2.1). Seq is the record's number,
-// counted from 0. Index is the Raft index, and Time is cluster time in Unix milliseconds. The other
+// starting at 0. Index is the Raft index, and Time is cluster time in Unix milliseconds. The other
 // fields come from the Audit and Result types.
 //
-// A Start command logs in and reads secrets, but writes only one record. That record describes the
-// login and has one AuditPart for each secret value. AuditRecord.Expand splits it into separate
-// records.
+// One record can cover several actions. For example, the Start command logs in and reads secrets.
+// Its record describes the login, and has one AuditPart for each secret read. AuditRecord.Expand
+// splits such a record into one record per action.
 type AuditRecord = auditlog.Record
 
 // AuditPart describes an additional action in an audit record that covers several actions.
@@ -34,8 +34,8 @@ type AuditPart = auditlog.Part
 type AuditQuery = auditlog.Query
 
 // These audit actions change which nodes may sign audit checkpoints. Offline verifiers learn the
-// signers from records with these actions. To prevent forgery, Apply generates such records itself
-// and rejects any that a command supplies.
+// signers from the audit records with these actions. To prevent forgery, Apply generates these
+// records itself. It rejects a command that supplies one.
 const (
 	ActionGenesis = "genesis"
 	ActionJoin    = "join"
@@ -57,9 +57,9 @@ var (
 // another format byte, and ErrMalformed for any other input that is not canonical.
 func ParseLeaf(data []byte) (AuditRecord, error) { return auditlog.ParseLeaf(data) }
 
-// writeAuditRecords appends the command's audit records to the Merkle tree. If the command's kind
-// has OneRecord set, it writes a single record, which holds every action after the first as an
-// AuditPart.
+// writeAuditRecords appends the command's audit records to the Merkle tree. If Kind.OneRecord is
+// set for the command, it writes only one record. That record describes the first action, and holds
+// each further action as an AuditPart.
 func (t *tx) writeAuditRecords(out *outcome) {
 	cmd := &t.cmd
 	records := len(cmd.Audits)
@@ -169,8 +169,9 @@ func (s *Store) AuditFind(ctx context.Context, in AuditSpan, q AuditQuery) iter.
 // AuditSpan is the range of audit records [From, To).
 type AuditSpan struct{ From, To uint64 }
 
-// objClockBefore returns the database key that holds the value of ObjClock from before the clock
-// correction at the given Raft index. For the first correction, that is the zero value.
+// objClockBefore returns the database key of a saved copy of the ObjClock object. The copy holds
+// the object's value from before the clock correction at the given Raft index. For the first
+// correction, the copy is the zero value.
 func objClockBefore(index uint64) string { return ObjClock + "/" + string(be64(index)) }
 
 // AuditSpans returns the ranges of unpruned audit records with since <= Time < until, newest first.
@@ -179,8 +180,9 @@ func objClockBefore(index uint64) string { return ObjClock + "/" + string(be64(i
 func (s *Store) AuditSpans(since, until int64) ([]AuditSpan, error) {
 	var spans []AuditSpan
 	first := s.AuditFirst()
-	// Read the log's size first and the clock mark second. In the opposite order, the size could
-	// include records written after a clock correction that the mark does not show.
+	// Read the log's size before reading the last clock correction (clockMark). In the opposite
+	// order, a new correction could happen between the two reads. The size would then include
+	// records from after a correction that this function does not know about.
 	end := s.AuditSize()
 	mark, _ := read[clockMark](s, ObjClock)
 	for ; end > first; mark, _ = read[clockMark](s, objClockBefore(mark.Changed)) {
@@ -214,8 +216,8 @@ func (s *Store) AuditBefore(index uint64) (uint64, error) {
 	return s.firstRecord(AuditSpan{0, s.AuditSize()}, func(r AuditRecord) bool { return r.Index >= index })
 }
 
-// firstRecord returns the number of the first record in the span for which the `reached` function
-// is true. It runs a binary search (auditlog.Reader.Search) on a snapshot of the log.
+// firstRecord returns the sequence number of the first audit record in the span for which `reached`
+// returns true. It runs a binary search (auditlog.Reader.Search) on a snapshot of the log.
 func (s *Store) firstRecord(in AuditSpan, reached func(AuditRecord) bool) (seq uint64, err error) {
 	err = readLog(s, func(l *auditlog.Reader) (err error) {
 		seq, err = l.Search(in.From, in.To, reached)

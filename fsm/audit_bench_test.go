@@ -37,8 +37,8 @@ func BenchmarkAuditIndex(b *testing.B) {
 	}
 	size := s.AuditSize()&^255 - 256 // count only records that are already in blocks
 
-	// index runs the fill function and reports its CPU time, including compactions, and its bytes
-	// per record.
+	// index creates a database and calls `fill` to build an index in it. It reports the CPU time,
+	// including compactions, and the size in bytes per audit record.
 	index := func(b *testing.B, fill func(*pebble.DB)) *pebble.DB {
 		db := must(pebble.Open(b.TempDir(), &pebble.Options{
 			DisableWAL: true, MemTableSize: 8 << 20, L0CompactionThreshold: 12, L0StopWritesThreshold: 36,

@@ -20,8 +20,8 @@ import (
 	"github.com/hizo/hizo/fsm/fsmtest"
 )
 
-// logFixture keeps reference data to compare the audit log with: a copy of each record, taken
-// before the record moves into a block, and a Merkle tree.
+// logFixture keeps reference data against which tests compare the stored audit log. The data is a
+// Merkle tree and a copy of each record, taken before the record is packed into a block.
 type logFixture struct {
 	*fixture
 	disk   vfs.FS
@@ -66,7 +66,7 @@ func (w *logFixture) ok(commands ...fsm.Command) {
 	}
 }
 
-// fill applies entries of 50 records.
+// fill applies the given number of Raft entries, each with 50 commands.
 func (w *logFixture) fill(entries int) {
 	rng := rand.New(w.random)
 	for range entries {
@@ -356,8 +356,8 @@ func TestReadersMissNothingWhileBlocksAreBuilt(t *testing.T) {
 	}
 }
 
-// A search for a name that is not in the log must succeed even though a block is damaged. That
-// proves that the search used the index to skip the block.
+// The test damages a block of audit records, and then searches for a name that is not in the log.
+// The search must succeed, which proves that it used the index to skip the damaged block.
 func TestSearchesUseTheIndex(t *testing.T) {
 	w := newLogFixture(t)
 	w.fill(12)
@@ -403,8 +403,8 @@ func TestVerifyFindsDamagedBlocks(t *testing.T) {
 	}
 }
 
-// Building blocks must not accumulate Pebble L0 sublevels, because each one slows every read of the
-// state.
+// Packing audit records into blocks must not accumulate sublevels in Pebble's level 0, because each
+// sublevel slows every read of the state.
 func TestBlocksPileUpNoSublevels(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newLogFixture(t)
@@ -419,8 +419,8 @@ func TestBlocksPileUpNoSublevels(t *testing.T) {
 	})
 }
 
-// After a restore, the leaves cached in memory belong to the old log and must not be used to build
-// blocks.
+// After a restore, the audit records (leaves) cached in memory belong to the old audit log. They
+// must not be packed into the new log's blocks.
 func TestBlocksAfterARestore(t *testing.T) {
 	w, other := newLogFixture(t), newLogFixture(t)
 	other.random = rand.NewChaCha8([32]byte{1})

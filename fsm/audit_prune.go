@@ -5,8 +5,8 @@ import (
 	"github.com/hizo/hizo/fsm/internal/db"
 )
 
-// objAuditMarks is the database key of the only auditlog.Marks object, which tracks how far the
-// audit log has been packed and pruned.
+// objAuditMarks is the database key of the only auditlog.Marks object. That object records which
+// audit records have been packed into blocks, and which have been pruned.
 const objAuditMarks = "auditmarks"
 
 // keptRecords selects the audit records that are never pruned, because offline verifiers need them
@@ -34,9 +34,9 @@ func committedLog(t *tx) *auditlog.Reader {
 	return auditlog.NewReader(db.Pebble(t.s.db), marksOf(t.s), &keptRecords)
 }
 
-// pruneAudit marks all audit records before the given record number as pruned. Those records must
-// be covered by a signed checkpoint that an earlier Raft entry stored. They become unreadable
-// immediately, but their data is deleted only when the next Raft entry is applied.
+// pruneAudit marks all audit records before record number `below` as pruned. A signed checkpoint
+// from an earlier Raft entry must cover those records. The records become unreadable immediately,
+// but their data is deleted only when the next Raft entry is applied.
 func (t *tx) pruneAudit(below uint64) Code {
 	marks := marksOf(t)
 	if newest, _ := t.s.LatestCheckpoint(); below <= marks.First || below > newest.Size {
@@ -48,8 +48,8 @@ func (t *tx) pruneAudit(below uint64) Code {
 }
 
 // maintainAuditLog runs at the end of each Raft entry. It packs audit records into a block once
-// there are enough to fill one, and deletes the blocks whose records are pruned. It considers only
-// the changes of earlier entries.
+// there are enough to fill one, and deletes the blocks whose records are pruned. It ignores records
+// that the current entry has added or pruned.
 func (t *tx) maintainAuditLog() {
 	before := marksOf(t.s)
 	dropTo := min(auditlog.BlockStart(before.First), before.InBlocks)
@@ -75,9 +75,9 @@ func (t *tx) maintainAuditLog() {
 	t.accept()
 }
 
-// dropBlocks deletes the blocks that hold the audit records [from, to), and most checkpoints in
-// that range. The checkpoints just before and after each change of signing nodes are kept, along
-// with the Merkle tree hashes that prove them.
+// dropBlocks deletes the blocks that hold the audit records [from, to), and most signed checkpoints
+// in that range. It keeps the checkpoints just before and just after each change to the set of
+// signing nodes. It also keeps the Merkle tree hashes needed to prove those checkpoints.
 func (t *tx) dropBlocks(from, to uint64) {
 	var retained []uint64
 	for _, seq := range t.s.trustChanges() {
@@ -85,8 +85,8 @@ func (t *tx) dropBlocks(from, to uint64) {
 		over, _ := t.s.CheckpointFrom(seq + 1)
 		for _, c := range []Checkpoint{before, over} {
 			if max(from, 1) <= c.Size && c.Size < to {
-				// Keep this checkpoint by storing it again. t.put takes effect at commit, which is
-				// after the range deletion below.
+				// Keep this checkpoint by storing it again. The range deletion below removes it,
+				// but t.put takes effect later, at commit.
 				t.put(objCheckpoint(c.Size), &c)
 				retained = append(retained, c.Size)
 			}

@@ -17,11 +17,13 @@ import (
 )
 
 // A backup is an export of the whole state (see Store.Export). The Backup command records that a
-// backup was created, and the BackupVerified command records that its file was read back. A restore
-// loads the backup on one node, which then starts a new cluster (see Store.BootstrapRestored).
+// backup was created. The BackupVerified command records that the backup file was read back. A
+// restore loads the backup on one node, which then starts a new cluster (see
+// Store.BootstrapRestored).
 
-// These are the actions of the audit records for backups and restores. Apply itself writes the
-// Detail field of these records, because offline verifiers trust that field.
+// These are the actions in the audit records for backups and restores. Offline verifiers trust the
+// Detail field of these records, so Apply generates that field itself instead of taking it from the
+// command.
 const (
 	ActionBackup  = "backup"
 	ActionRestore = "restore"
@@ -105,7 +107,8 @@ type Restore struct {
 	ID     []byte // 8 random bytes, which become part of the audit log's name
 	Record uint64 // number of the restore's audit record
 	// Time is the cluster time of the restore. Single-use login credentials (assertions) issued up
-	// to this time are rejected, because they may have been used after the backup was taken.
+	// to this time are rejected. They may have been used after the backup was taken, and the
+	// restored state would have no record of that use.
 	Time int64
 }
 
@@ -125,8 +128,9 @@ type BootstrapParams struct {
 	Private           []byte // encrypted part of the audit record
 }
 
-// droppedAtRestore lists the key prefixes that a restore deletes: credentials, members and proposed
-// sink changes. These objects may have been used, revoked or removed after the backup was taken.
+// droppedAtRestore lists the key prefixes that a restore deletes. They cover credentials, cluster
+// members and proposed changes to audit sinks. These objects are unsafe to restore, because they
+// may have been used, revoked or removed after the backup was taken.
 var droppedAtRestore = []string{
 	"token/", "secretid/", "enrolment/", "jointoken/", prefixCertificate, "member/", prefixDeal, prefixSinkChange,
 	ObjAccess, prefixOrigin + "secretid/", prefixOrigin + "jointoken/", prefixOrigin + prefixCertificate,
@@ -223,8 +227,8 @@ func (t *tx) resetForRestore(a *BootstrapParams) {
 	}
 
 	// Pause all secret rotations until an operator has reviewed them, because the external servers
-	// may have newer credentials than the backup. A rotation attempt that was in progress still
-	// completes, because the backup contains its new value.
+	// may have newer credentials than the backup. A rotation that was in progress when the backup
+	// was taken still completes, because the backup contains the new secret value.
 	for _, have := range all[Rotation](t, "rotation/") {
 		r := *have
 		r.Paused, r.Requested, r.Changed = true, false, t.index
@@ -255,8 +259,8 @@ type ExportOptions struct {
 }
 
 // Export returns a consistent copy of the state, without blocking Apply. The caller must close the
-// result, because the next call to Export blocks until then. It returns an error if the store is
-// closed, and passes on errors from opts.Pace, Pebble and the file system.
+// result. Until then, any other call to Export blocks. Export returns an error if the store is
+// closed. It also returns errors from opts.Pace, Pebble and the file system.
 func (s *Store) Export(opts ExportOptions) (*Export, error) {
 	s.exporting.Lock()
 	dir := s.dir.Join(db.ExportDir)

@@ -73,8 +73,8 @@ func exportFixture(t *testing.T) (*fixture, *exportFS, *snapshot.Store) {
 	}
 	snaps, err := s.OpenSnapshots(snapshot.Options{Dir: "snapshots"})
 	check(err)
-	// There are too few flushes to trigger a compaction, so the state keeps the snapshot's
-	// sstables.
+	// The test flushes too rarely to trigger a compaction. The live database therefore keeps using
+	// the same sstables as the snapshot.
 	fsmSnapshot, err := s.Snapshot()
 	check(err)
 	sink, err := snaps.Create(1, s.Position().Index, s.Position().Term, raft.Configuration{}, 1, nil)

@@ -45,8 +45,8 @@ func bootstrapParams(s *fsm.Store) fsm.BootstrapParams {
 	}
 }
 
-// An export is consistent as of one entry, and the state restored from it passes all invariant
-// checks.
+// An export is a consistent copy of the state as of one Raft entry. The state restored from the
+// export passes all invariant checks.
 func TestExportedStateBootstraps(t *testing.T) {
 	r := newReplica(t)
 	random := fsmtest.NewRandom(11, r.store)
@@ -135,7 +135,7 @@ func TestRestoreEndsWhatWasGivenOut(t *testing.T) {
 	if _, ok := s.Secret("ml", "db"); !ok {
 		t.Error("the secret is gone")
 	}
-	// The next leader's sweep finds both leases.
+	// When the next leader sweeps for leases to revoke (LeaseSweep), it finds both leases.
 	entry := w.Entry(w.Sweep(fsm.MaxLeaseBatch))
 	entry.Index, entry.Term = s.Position().Index+1, s.Position().Term
 	results := s.Apply(entry)
@@ -172,8 +172,8 @@ func TestBootstrapRestoredRejects(t *testing.T) {
 	}
 }
 
-// Apply writes the detail of a backup's audit record itself, so that a proposer cannot pass off
-// another file as a backup.
+// Apply itself generates the Detail field of a backup's audit record. Otherwise the proposing node
+// could forge a record that authenticates a different file as the backup.
 func TestBackupRecord(t *testing.T) {
 	w := newFixture(t)
 	fromLeader := func(b fsm.Backup) fsm.Command {

@@ -51,8 +51,9 @@ func reads(s *fsm.Store) []fsm.Read {
 	return out
 }
 
-// Each iteration is one audited read of 256 bytes, batched 64 per entry. It includes decoding, the
-// read set check, the audit record and the batch write.
+// Each iteration is one audited read of a 256-byte secret. Each Raft entry holds 64 reads. The time
+// includes decoding the command, checking its read set, and writing the audit record and the Pebble
+// batch.
 func BenchmarkApplyRead(b *testing.B) {
 	s, build := benchStore(b, nil, b.TempDir())
 	const records = 64

@@ -18,8 +18,8 @@ import (
 
 // A checkpoint is a statement about the audit log's Merkle tree, signed by nodes. Anyone who holds
 // a checkpoint can later verify that no record was changed or removed. Each change to the set of
-// signing nodes is itself audited, so an offline verifier can track that set from the cluster's
-// creation on.
+// signing nodes also has an audit record. An offline verifier can therefore reconstruct that set
+// for any point since the cluster was created.
 
 // Checkpoint is a signed statement of the audit tree's size and root hash, like a signed tree head
 // (RFC 6962, section 3.5).
@@ -154,8 +154,8 @@ func (s *Store) SignersAt(size uint64) (signers []Signer) {
 	return signers
 }
 
-// SignerChanges lists the numbers of the audit records that changed the set of checkpoint signers,
-// starting at the given record number.
+// SignerChanges returns the sequence numbers of the audit records that changed the set of
+// checkpoint signers. The search starts at record number `from`.
 func (s *Store) SignerChanges(from uint64) (records []uint64) {
 	for name := range s.scan(prefixSigners, objSigners(from+1)) {
 		records = append(records, binary.BigEndian.Uint64([]byte(name[len(prefixSigners):]))-1)
@@ -163,14 +163,14 @@ func (s *Store) SignerChanges(from uint64) (records []uint64) {
 	return records
 }
 
-// SignerGaps returns the numbers of the audit records at which removing a member broke the chain of
-// trust between checkpoints. The search starts at record number `from`. An offline verifier must be
-// told to trust these records explicitly. Records of disaster recoveries also need explicit trust,
-// but are not returned.
+// SignerGaps returns the sequence numbers of the audit records at which removing a member broke the
+// chain of trust between checkpoints. The search starts at record number `from`. An offline
+// verifier must be told to trust these records explicitly. Records of disaster recoveries also need
+// explicit trust, but are not returned.
 //
-// The chain breaks when at most half of the previous checkpoint's signers remain, because no later
-// checkpoint can then authenticate the removal. This happens if one of two members is removed, or
-// if several are removed within a second.
+// The chain breaks when at most half of the previous checkpoint's signers remain. They are then too
+// few to authenticate the removal in a later checkpoint. This happens if one of two members is
+// removed, or if several are removed within a second.
 func (s *Store) SignerGaps(from uint64) []uint64 {
 	recovery, _ := s.Recovery()
 	var gaps []uint64
@@ -200,9 +200,9 @@ func (s *Store) SignerGaps(from uint64) []uint64 {
 	return gaps
 }
 
-// apply stores a checkpoint, or merges its signatures into an existing one. The root hash is
-// checked against the audit tree from before the current Raft entry, because no node can have
-// signed a newer tree.
+// apply stores a checkpoint. If a checkpoint of the same size exists, apply adds the new signatures
+// to it. The root hash is checked against the audit tree as it was before the current Raft entry,
+// because no node can have signed a newer tree.
 func (b *Checkpoint) apply(t *tx) outcome {
 	if b.Size == 0 || b.Size > t.s.auditSize || len(b.Root) != tlog.HashSize || len(b.Signatures) == 0 ||
 		len(b.Signatures) > 255 || b.Size < marksOf(t).First {
@@ -224,7 +224,8 @@ func (b *Checkpoint) apply(t *tx) outcome {
 		c = *have
 		c.Signatures = append(slices.Clone(have.Signatures), b.Signatures...)
 	}
-	// Keep each node's first signature, so that it cannot be replaced with an invalid one.
+	// If a node has two signatures, keep the older one. Otherwise a later command could replace a
+	// valid signature with an invalid one.
 	slices.SortStableFunc(c.Signatures, func(a, b Signature) int { return strings.Compare(a.Node, b.Node) })
 	c.Signatures = slices.CompactFunc(c.Signatures, func(a, b Signature) bool { return a.Node == b.Node })
 	t.put(objCheckpoint(b.Size), &c)
@@ -233,8 +234,8 @@ func (b *Checkpoint) apply(t *tx) outcome {
 }
 
 // Most checkpoints older than thinAfter are deleted ("thinned out"). One checkpoint is kept per
-// thinPeriod, and one per thinRecords audit records. Later checkpoints still cover the same
-// records, so only the proof of how early a record existed is lost.
+// thinPeriod, and one per thinRecords audit records. Later checkpoints still authenticate the same
+// records. The only loss is precision in proving when a record first existed.
 const (
 	thinAfter   = 24 * thinPeriod
 	thinPeriod  = 3_600_000 // one hour, in milliseconds
@@ -279,8 +280,8 @@ func (s *Store) trustChanges() []uint64 {
 	return append(s.SignerChanges(0), recovery.Records...)
 }
 
-// putSigners makes the approved members the checkpoint signers, starting with this command's audit
-// record.
+// putSigners stores a new set of checkpoint signers, which consists of the approved members. The
+// set takes effect with the current command's audit record.
 func (t *tx) putSigners() {
 	set := new(signerSet)
 	for _, m := range all[Member](t, ObjMember("")) {

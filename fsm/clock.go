@@ -26,9 +26,10 @@ type ClockJump struct {
 	Readings []ClockReading
 }
 
-// ClockCorrect is the command that sets cluster time back after it has run ahead. The clocks of a
-// majority of the voters must be at or before the new time. The command first deletes everything
-// that expired under the wrong time, so that nothing becomes valid again.
+// ClockCorrect is the command that sets cluster time back after it has run ahead of real time. The
+// clocks of a majority of the voters must be at or before the new time. The command first deletes
+// everything that expired under the wrong time, so that setting the time back cannot make those
+// objects valid again.
 type ClockCorrect struct{ Readings []ClockReading }
 
 // ClockReading is a signed reading of one node's clock.
@@ -41,7 +42,7 @@ type ClockReading struct {
 // ClockState returns a value that prevents the replay of clock readings. A node signs the value
 // together with its reading, and Apply accepts the reading only while the value is still current.
 // The value is the Raft index of the last clock correction followed by the cluster time, as 8
-// big-endian bytes each. An earlier value never recurs.
+// big-endian bytes each. Once the value has changed, it never returns to an earlier value.
 func (s *Store) ClockState() []byte {
 	// Read the last clock correction before reading the time. If a new correction happens between
 	// the two reads, the result is only out of date, which is harmless.
@@ -107,10 +108,10 @@ func (t *tx) putVoters(ids ...string) {
 // ObjClock is the database key of the object that records the last correction of cluster time.
 const ObjClock = "clock"
 
-// clockMark records the last time that cluster time was set back. It is stored under ObjClock.
-// Times are Unix milliseconds.
+// clockMark describes the most recent clock correction, which set cluster time back. It is stored
+// under ObjClock. Times are Unix milliseconds.
 type clockMark struct {
-	// Latest is the highest cluster time from which the clock was ever set back.
+	// Latest is the highest value that cluster time had just before any correction.
 	Latest    int64
 	Changed   uint64
 	Corrected int64 // the time to which the last correction set the clock
@@ -125,8 +126,8 @@ func (t *tx) lastCorrection() clockMark {
 }
 
 // oldestRequestTime returns the creation time of the oldest request whose retries can still be
-// detected. Detection needs the request's stored result. Results are deleted after
-// RequestRetention, or sooner if cluster time ran ahead.
+// detected. Detecting a retry needs the stored result of the original request. Results are normally
+// deleted after RequestRetention. They are deleted early if cluster time ran ahead of real time.
 func (t *tx) oldestRequestTime() int64 {
 	oldest := t.time - millis(RequestRetention)
 	if m := find[clockMark](t, ObjClock); m != nil {
@@ -188,9 +189,9 @@ func (t *tx) setTime(proposed int64) {
 	t.time = max(t.time, proposed)
 }
 
-// recheckEntryTime checks again whether the time proposed in the current Raft entry is too far
-// ahead. A ClockJump command at the start of the entry may have advanced cluster time enough to
-// accept the proposed time.
+// recheckEntryTime repeats the check that the current Raft entry's proposed time is at most
+// MaxClockStep ahead of cluster time. The result can change if a ClockJump command at the start of
+// the entry has advanced cluster time.
 func (t *tx) recheckEntryTime() {
 	if t.timeTooFar && t.proposed <= t.time+millis(MaxClockStep) {
 		t.timeTooFar = false
@@ -201,12 +202,13 @@ func (t *tx) recheckEntryTime() {
 // millis converts a duration to milliseconds.
 func millis[D ~int64](d D) int64 { return int64(d) / 1e6 }
 
-// Setting cluster time back must not make anything valid again. Expired credentials that the
-// cluster stores are simply deleted first.
+// Setting cluster time back must not make expired credentials valid again. For credentials that the
+// cluster stores, it is enough to delete the expired ones first.
 //
-// Encrypted variables and login assertions are held by clients. The cluster records their
-// revocation or use only until they expire. To keep them expired, each pipeline and each assertion
-// issuer stores the highest time reached so far, and expiry is checked against that time too.
+// Encrypted variables and login assertions cannot be deleted, because clients hold them. The
+// cluster remembers that they were revoked or used only until they expire. So each pipeline and
+// each assertion issuer stores the highest time reached so far, and expiry is also checked against
+// that time.
 
 // apply sets cluster time back. Like ClockJump, a ClockCorrect must be the first command in its
 // Raft entry.
@@ -216,9 +218,9 @@ func (b *ClockCorrect) apply(t *tx) outcome {
 	}
 	now, ok := t.verifyReadings(b.Readings)
 	if ok {
-		// Choose the earliest time such that a majority of the clocks are at or before it.
-		// MajorityTime is unsuitable here, because it could let a single slow clock set the time
-		// back.
+		// Choose the earliest time such that a majority of the voters' clocks are at or before it.
+		// The result of MajorityTime is unsuitable here, because it could let a single slow clock
+		// set the time back.
 		now = sortedTimes(b.Readings)[len(find[voters](t, ObjVoters).IDs)/2]
 	}
 	if !ok || now <= 0 {
@@ -245,7 +247,8 @@ func (b *ClockCorrect) apply(t *tx) outcome {
 }
 
 // dropExpiredCredentials deletes expired credentials, so that they do not become valid again when
-// cluster time is set back. Normally they are kept for a while, to give better error messages.
+// cluster time is set back. Expired credentials are otherwise kept for a while, so that error
+// messages can be more specific.
 func (t *tx) dropExpiredCredentials() {
 	var ended []string
 	for k := range t.s.keys(prefixExpiry, prefixExpiry) {
@@ -273,9 +276,10 @@ func (t *tx) dropExpiredCredentials() {
 	}
 }
 
-// dropFutureLogins revokes the tokens that were issued after the corrected cluster time, because
-// they would outlive their TTL. It also deletes timed-out consumers (processes that use a secret),
-// which would otherwise look alive again and delay secret rotations.
+// dropFutureLogins runs when cluster time is set back to `now`. It revokes the tokens whose issue
+// time is later than that, because they would outlive their TTL. It also deletes consumers
+// (processes that use a secret) whose heartbeat has timed out. Those consumers would otherwise
+// appear live again and delay secret rotations.
 func (t *tx) dropFutureLogins(now int64) {
 	for _, o := range all[storedToken](t, ObjToken(nil)) {
 		if o.Token.Issued > now+millis(MaxClockStep) {
@@ -291,9 +295,9 @@ func (t *tx) dropFutureLogins(now int64) {
 	}
 }
 
-// requeueLeases moves the next cleanup attempt of each revoked lease back by the same amount as
-// cluster time. Otherwise the lease's database user would not be dropped until the clock reached
-// the old, incorrect time.
+// requeueLeases runs when cluster time is set back. For each revoked lease, it moves the next
+// attempt to drop the lease's database user back by the same amount. Otherwise that attempt would
+// wait until the clock reached the old, incorrect time.
 func (t *tx) requeueLeases(now int64) {
 	for _, key := range slices.Collect(t.names(prefixLeaseQueue, "")) {
 		have := find[Lease](t, ObjLease([16]byte([]byte(key[len(key)-16:]))))
@@ -309,13 +313,13 @@ func (t *tx) requeueLeases(now int64) {
 	}
 }
 
-// KeyMark records the highest cluster time reached during the lifetime of a pipeline key. If
-// cluster time is set back, the mark keeps expired variables that were encrypted to this key from
-// becoming valid again.
+// KeyMark records the highest cluster time reached during the lifetime of a CI pipeline's
+// encryption key. Variables that are encrypted to this key have an expiry time. If cluster time is
+// set back, the KeyMark keeps expired variables from becoming valid again.
 type KeyMark struct {
 	ID []byte
-	// Latest is the highest cluster time during the key's lifetime, in Unix milliseconds. Encrypted
-	// variables that expire by then stay expired.
+	// Latest is the highest cluster time during the key's lifetime, in Unix milliseconds. An
+	// encrypted variable whose expiry time is at or before Latest stays expired.
 	Latest int64
 	Ended  bool // true if the key itself had expired before cluster time was set back
 }
@@ -359,8 +363,9 @@ func (t *tx) markPipelines() {
 	}
 }
 
-// issuerMark tracks the newest single-use assertion from one identity provider (issuer) that has
-// been used to log in. Times are Unix milliseconds on the issuer's clock, which can also be wrong.
+// issuerMark tracks the logins with single-use assertions from one identity provider (issuer). It
+// records when the newest used assertion was issued. Times are Unix milliseconds on the issuer's
+// clock, which can be wrong just as cluster time can.
 type issuerMark struct {
 	Newest    int64 // latest issue time of any used assertion
 	Forgotten int64 // value of Newest at the last clock correction
@@ -384,9 +389,9 @@ func (t *tx) markIssuers() {
 	}
 }
 
-// admitAssertion records that a single-use assertion was used to log in. It returns false if a
-// replay cannot be ruled out. This happens after cluster time was set back, when the record of an
-// earlier use may already have expired.
+// admitAssertion records that a single-use assertion was used to log in. It returns false if the
+// assertion might be a replay that the cluster can no longer detect. That is possible after cluster
+// time was set back, because the record of an earlier use may have expired under the wrong time.
 func (t *tx) admitAssertion(b *Login) bool {
 	clock, m := t.lastCorrection(), t.issuerMark(b.Token.Issuer)
 	if b.AssertionExpires <= clock.Latest && b.AssertionIssued <= max(clock.Corrected, m.Forgotten) {

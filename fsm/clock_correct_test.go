@@ -33,7 +33,8 @@ func TestOldReadingsMoveNoTime(t *testing.T) {
 	w.want(fsm.CodeInvalid, w.clock(&fsm.ClockJump{To: start + 2*hour, Readings: ahead}))
 }
 
-// A leader cannot set cluster time back by combining its own slow clock with a correct one.
+// A leader cannot set cluster time back with a reading from its own slow clock and a second reading
+// from a correct clock.
 func TestMinorityDoesNotSetTimeBack(t *testing.T) {
 	w := clockFixture(t)
 	now := w.s.Time()
@@ -65,7 +66,8 @@ func TestCorrectionRevivesNoAssertion(t *testing.T) {
 	}
 }
 
-// A one-hour token must not last longer because cluster time was ahead when it was issued.
+// A token that was issued while cluster time was ahead must not outlive its one-hour TTL after the
+// time is set back.
 func TestCorrectionEndsLoginsFromAhead(t *testing.T) {
 	w := clockFixture(t)
 	start := w.s.Time()

@@ -69,8 +69,9 @@ func TestJumpNeedsAMajorityOfVoters(t *testing.T) {
 	}
 }
 
-// Operators set cluster time back after it followed wrong clocks. Whatever expired under the
-// wrong time stays expired, and a request whose result was deleted is not executed again.
+// Wrong node clocks have moved cluster time ahead, and operators set it back. Everything that
+// expired under the wrong time must stay expired. A retried request must not run again, even though
+// its stored result was deleted.
 func TestCorrectedTime(t *testing.T) {
 	w := clockFixture(t)
 	start := w.s.Time()

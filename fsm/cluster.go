@@ -8,7 +8,8 @@ type Cluster struct {
 	Created         int64
 	Development     bool
 	RequireHardware bool
-	// set by "hizo cluster seal"; nodes then discard their keys and do not unseal each other
+	// Sealed is set by "hizo cluster seal". While it is set, nodes discard their keys and do not
+	// unseal each other.
 	Sealed          bool
 	RootGeneration  uint32
 	RootID          []byte // fingerprint that identifies the root key
@@ -20,17 +21,19 @@ type Cluster struct {
 	CA             []byte // PEM certificate of the client CA
 	// public information about the key holders' Shamir shares, as an encoded shares.Deal
 	KeyHolderDeal []byte
-	// HPKE public key; the key holders' combined shares yield the seed of this key pair
+	// KeyHolderKey is an HPKE public key. Combining the key holders' Shamir shares yields the seed
+	// from which the key pair is derived.
 	KeyHolderKey        []byte
 	KeyHolderRoot       []byte    // root key, encrypted to KeyHolderKey
 	KeyHolderRecipients []string  // age recipients of the key holders, in share order
 	Restored            []Restore // every restore from a backup so far
 	MAC                 []byte
 
-	// Deal is the number of the set of Shamir shares that the nodes currently hold. If Deal is 0,
-	// only key holders can unseal the cluster.
+	// Deal is the number that identifies the set of Shamir shares that the nodes currently hold. If
+	// Deal is 0, the nodes hold no shares, and only key holders can unseal the cluster.
 	Deal uint64
-	// number of a set of shares that is proposed but not yet committed; 0 if there is none
+	// PendingDeal is the number that identifies a proposed but uncommitted set of Shamir shares, or
+	// 0 if there is none.
 	PendingDeal  uint64
 	RetiredBelow uint64 // nodes may destroy the keys that protect any set of shares with a lower number
 	Changed      uint64
@@ -97,9 +100,9 @@ func (b *Genesis) apply(t *tx) outcome {
 	if b.Cluster.RequireHardware && b.Member.SealKind == SealSoftware {
 		return reject(CodeDenied)
 	}
-	// If this build is too old for the cluster's feature level, halt the node instead of rejecting
-	// the command. Newer builds accept the command, so a rejection would make this node's state
-	// diverge from theirs.
+	// Halt the node if this build does not support the cluster's feature level. Rejecting the
+	// command would be wrong: newer builds accept it, so this node's state would diverge from
+	// theirs.
 	if b.Level > t.s.highestLevel {
 		t.s.fatal(&LevelError{Cluster: b.Level, Build: t.s.highestLevel})
 	}

@@ -25,8 +25,8 @@ type UnknownFormatError = format.UnknownError
 // ErrMalformed means that data is not a valid encoding.
 var ErrMalformed = format.ErrMalformed
 
-// bodySince returns the minimum cluster feature level that the values in a command body require, or
-// 0 if there is no minimum.
+// bodySince returns the lowest cluster feature level at which the field values in a command body
+// are allowed. It returns 0 if they are allowed at every level.
 func bodySince(body Body) uint32 {
 	if join, ok := body.(*MemberJoin); ok { // all members must support the new member's signature algorithm
 		if _, algorithm, err := identity.Parse(join.Member.Key); err == nil {
@@ -36,7 +36,7 @@ func bodySince(body Body) uint32 {
 	return 0
 }
 
-// newLike returns a pointer to a new zero value of the type that its argument points to.
+// newLike takes a pointer, and returns a pointer to a new zero value of the same type.
 func newLike[T any](example T) T {
 	return reflect.New(reflect.TypeOf(example).Elem()).Interface().(T)
 }

@@ -7,7 +7,8 @@ import (
 
 // This file has hand-written msgpack codecs for Entry, Command and ReadVersions. They exist for
 // speed: the reflection-based msgpack library would account for half of the time spent in Apply.
-// Unexpected input falls back to the library. Tests check that both produce the same bytes.
+// For input that they do not expect, the codecs fall back to the library. Tests check that the
+// codecs and the library produce the same bytes.
 
 // wireReader reads msgpack. On unexpected input it sets ok to false and stops reading.
 type wireReader struct {
@@ -81,8 +82,8 @@ func (r *wireReader) array() (n int, null bool) {
 	return int(length), false
 }
 
-// fields reads the array header of an encoded struct, and fails unless the struct has exactly n
-// fields.
+// fields reads the array header of an encoded struct. It sets r.ok to false if the struct does not
+// have exactly n fields.
 func (r *wireReader) fields(n int) {
 	if got, null := r.array(); null || got != n {
 		r.ok = false

@@ -19,17 +19,20 @@ const CommandFormat = 2
 type Command struct {
 	Principal string   // the caller, such as "user/alice", "workload/train", "node/n1" or "anonymous"
 	Request   [16]byte // request ID (UUIDv7, RFC 9562), used to detect retries; zero disables deduplication
-	// keyed hash of the request; a retry with a different hash fails with CodeRequestReused
+	// Fingerprint is a keyed hash of the request. A command with the same request ID but a
+	// different hash fails with CodeRequestReused.
 	Fingerprint []byte
-	// if not 0, the command is rejected in any other Raft term, which fences off a former leader
+	// Term, if nonzero, is the only Raft term in which the command is accepted. It keeps a former
+	// leader's command from taking effect.
 	Term uint64
-	// objects read to build the command; if any has changed since, the result is CodeSuperseded
+	// Reads lists the objects that were read to build the command. If any of them has changed
+	// since, the result is CodeSuperseded.
 	Reads []Read
 	// audit records to write; a ReadVersions command has one for each secret it reads, in order
 	Audits []Audit
 	Body   Body // the operation; if nil, the command only writes its audit records
-	// Attempt increases with each retry of a request. If Kind.NoReplay is set for this command,
-	// Apply rejects an attempt that arrives after a later attempt.
+	// Attempt increases each time the request is retried. If Kind.NoReplay is set for this command,
+	// Apply rejects the command if it has already applied a higher Attempt of the same request.
 	Attempt uint64
 }
 
@@ -46,8 +49,8 @@ type storedCommand struct {
 	Attempt     uint64
 }
 
-// Read names an object that was read to build a command. Index is the Raft index of the object's
-// last change at that time, or 0 if the object did not exist.
+// Read names an object that was read to build a command. Index is the object's version when it was
+// read: the Raft index of its last change, or 0 if the object did not exist.
 type Read struct {
 	Object string // database key of the object; see object.go
 	Index  uint64
@@ -72,8 +75,8 @@ type Audit struct {
 	Policies []string // policies that determined the decision
 	Detail   string   // human-readable details, such as a new member's public key; never contains a secret
 	Count    uint32   // number of attempts that this record represents; 0 means 1
-	// generation of the key that encrypted the Private field; 0 if the field is empty or was
-	// encrypted to Cluster.AuditPublicKey
+	// Generation is the generation of the key that encrypted the Private field. It is 0 if Private
+	// is empty or was encrypted to Cluster.AuditPublicKey.
 	Generation uint32
 	Private    []byte // encrypted part: the client's address, claims, reason and request ID
 }
@@ -93,7 +96,8 @@ const (
 	CodeRequestExpired Code = 4
 	CodeNotFound       Code = 5
 	CodeExists         Code = 6
-	// for SecretPut, the check-and-set version is wrong; Result.Version holds the current version
+	// For SecretPut, CodeConflict means that the check-and-set version is wrong. Result.Version
+	// then holds the current version.
 	CodeConflict             Code = 7
 	CodeDeleted              Code = 8
 	CodeDestroyed            Code = 9
@@ -105,14 +109,15 @@ const (
 	CodeKeyExhausted Code = 14
 	CodeSealed       Code = 15
 	CodeFenced       Code = 16 // the command was proposed in another Raft term
-	// the entry's time is too far ahead of cluster time; a ClockJump is needed first
+	// CodeClock means that the Raft entry's time is too far ahead of cluster time. A ClockJump
+	// command must advance cluster time first.
 	CodeClock       Code = 17
 	CodeDenied      Code = 18
 	CodeInitialized Code = 19
 	CodeLimit       Code = 20
 	CodeRotating    Code = 21 // a rotation of the secret is in progress
-	// the command needs a feature level above the cluster's, or a level that some member does not
-	// support
+	// CodeLevel means that the command needs a higher feature level than the cluster has, or a
+	// level that some member does not support.
 	CodeLevel Code = 22
 )
 

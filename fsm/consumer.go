@@ -34,15 +34,17 @@ type Use struct {
 	Since       int64 // cluster time at which the consumer reported this version; set by Apply
 }
 
-// ConsumerPut registers a consumer on behalf of the calling principal. If the consumer is already
-// registered, its list of secrets is replaced. ID has at most MaxConsumerID bytes, TTL is between
-// MinConsumerTTL and MaxConsumerTTL, and Uses has 1 to MaxUses elements.
+// ConsumerPut registers a consumer (a running process that uses secrets) for the calling principal.
+// If the consumer is already registered, its list of secrets is replaced. ID has at most
+// MaxConsumerID bytes, TTL is between MinConsumerTTL and MaxConsumerTTL, and Uses has 1 to MaxUses
+// elements.
 type ConsumerPut struct {
 	ID   string
 	TTL  int64 // milliseconds
 	Uses []Use
-	// Sent is when the client made the call, in Unix milliseconds by its own clock, or 0 if unknown.
-	// The result is CodeConflict if a later call of this consumer has already been applied.
+	// Sent is when the client made the call, in Unix milliseconds on the client's clock, or 0 if
+	// unknown. It is used to reject delayed calls. If a call from this consumer with a later Sent
+	// time has already been applied, the result is CodeConflict.
 	Sent      int64
 	Requester *Requester // see AccessReview
 	Vault     string     // the vault whose quota a user's consumer counts against; ignored for a workload
@@ -93,8 +95,8 @@ type consumer struct {
 	Vault         string // the vault whose quota the consumer counts against
 }
 
-// consumerCall remembers the latest call of a consumer for consumerCallRetention, even after the
-// consumer has left.
+// consumerCall records when a consumer made its latest call, so that a delayed older call can be
+// rejected. It is kept for consumerCallRetention, even after the consumer has unregistered.
 type consumerCall struct {
 	Sent    int64 // see ConsumerPut.Sent
 	Expires int64
@@ -173,7 +175,8 @@ func (s *Store) VaultConsumers(vault, prefix, after string, limit int) (out []Co
 	for _, suffix := range suffixes {
 		path, id, _ := strings.Cut(suffix, "\x00")
 		c, _ := read[consumer](s, prefixConsumer+id)
-		// nil if the consumer stopped using the secret after the index was read
+		// findUse returns nil if the consumer stopped using the secret after the index entry was
+		// read.
 		if u := c.findUse(vault, path); u != nil {
 			out = append(out, c.describeUse(u))
 		}
@@ -190,8 +193,8 @@ func (s *Store) Lagging(vault, path string, version uint32) []Consumer {
 	})
 }
 
-// Consumer lists the secrets that one consumer has registered for, even if it has lost access to
-// them. It returns false if no such consumer is registered.
+// Consumer lists the secrets for which one consumer has registered. The list includes secrets to
+// which the consumer has lost access. Consumer returns false if no such consumer is registered.
 func (s *Store) Consumer(principal, id string) ([]Consumer, bool) {
 	c, ok := read[consumer](s, ObjConsumer(principal, id))
 	if !ok {
@@ -231,9 +234,10 @@ func (t *tx) checkUses(list []Use) ([]Use, Code) {
 	return out, CodeOK
 }
 
-// preserveSince keeps Use.Since from being reset when a consumer reports the same version again. It
-// returns the element of `before` that has the same secret and version as `now`, or `now` itself if
-// there is none.
+// preserveSince keeps Use.Since from being reset when a consumer reports the same version again.
+// `before` is the consumer's stored list, and `now` is the newly reported Use. If the list has an
+// element with the same secret and version, preserveSince returns that element. Otherwise it
+// returns `now`.
 func preserveSince(before []Use, now Use) Use {
 	if i, found := slices.BinarySearchFunc(before, now, compareUses); found && before[i].Version == now.Version {
 		return before[i]
@@ -241,15 +245,18 @@ func preserveSince(before []Use, now Use) Use {
 	return now
 }
 
-// orderCall records a call of the calling principal's consumer. It returns false if a later call
-// has already been applied.
+// orderCall detects consumer calls that arrive out of order. It records `sent` as the time of the
+// latest call from the calling principal's consumer with the given ID. It returns false if a call
+// that was sent later has already been applied.
 func (t *tx) orderCall(id string, sent int64) bool {
 	if sent == 0 {
 		return true
 	}
 	name, expires := "consumercall/"+t.cmd.Principal+"/"+id, t.time+millis(consumerCallRetention)
 	if last := find[consumerCall](t, name); last != nil {
-		// Ignore a call that was recorded before cluster time was set back.
+		// Reject this call if it was sent before the last recorded call. Skip that check if the
+		// record expires later than a new record would, because cluster time was then set back
+		// after the record was written.
 		if sent < last.Sent && last.Expires <= expires {
 			return false
 		}
@@ -292,8 +299,8 @@ func (b *ConsumerPut) apply(t *tx) outcome {
 	return usesRecorded(b.Uses)
 }
 
-// usesRecorded returns a successful outcome that passes the version of each Use, in order, to the
-// command's audit records.
+// usesRecorded returns a successful outcome that lists the secret version of each Use, in order.
+// The command's audit records report these versions.
 func usesRecorded(uses []Use) outcome {
 	out := done()
 	for i := range uses {
@@ -326,8 +333,9 @@ func (t *tx) countConsumer(c *consumer) bool {
 	return true
 }
 
-// staleSample is how many consumers one search for stale ones examines if a vault is at its quota.
-// It is small, because the vault's workloads can repeat a rejected registration at a high rate.
+// staleSample is the number of consumers that are checked for a timed-out heartbeat when a
+// registration finds its vault at the quota. It is small to keep that check cheap, because
+// workloads can repeat a rejected registration at a high rate.
 const staleSample = 16
 
 // dropStaleConsumers examines up to `limit` consumers whose keys have the given prefix, beginning

@@ -87,7 +87,7 @@ func (c *consumers) later(ms int64) {
 	}
 }
 
-// using returns the consumers of a path.
+// using returns the consumers of the secret at the given path.
 func (c *consumers) using(path string) (out []string) {
 	for _, k := range c.s.Consumers("ml", path) {
 		out = append(out, fmt.Sprintf("%s/%s@%d", k.Principal, k.ID, k.Version))
@@ -277,7 +277,8 @@ func TestConsumersAreBounded(t *testing.T) {
 	}
 }
 
-// A delayed attempt of any call changes nothing once any later call has been applied.
+// A consumer's call that arrives late changes nothing if a newer call has already been applied. The
+// test covers every pair of call types.
 func TestDelayedConsumerCallsAreRejected(t *testing.T) {
 	calls := map[string]func(id string, version uint32, sent int64) Body{
 		"put": func(id string, version uint32, sent int64) Body {
@@ -301,7 +302,8 @@ func TestDelayedConsumerCallsAreRejected(t *testing.T) {
 			}
 		}
 	}
-	// A process that restarts with a slower clock can use its ID again after a while.
+	// After consumerCallRetention, a process that restarts with a slower clock can use its consumer
+	// ID again.
 	c.later(millis(consumerCallRetention))
 	c.ok("workload/ml/train", calls["put"]("put-leave", 1, 50))
 }

@@ -14,14 +14,14 @@ type SecretID struct {
 	UsedClient  []byte
 	UsedToken   []byte
 	Used        bool
-	// Revocations is the value of the workload's revocation counter when the secret ID was created.
-	// Incrementing that counter revokes the secret ID. Apply sets this field.
+	// Revocations is the value that the workload's revocation counter had when the secret ID was
+	// created. Incrementing the workload's counter revokes the secret ID. Apply sets this field.
 	Revocations uint64
 	Changed     uint64
 
-	// Uses and Logins apply only to a multi-use secret ID. A multi-use secret ID leaves
-	// UsedRequest, UsedClient and UsedToken empty, and its tokens are linked to it by the
-	// ClaimSecretID claim.
+	// Uses and Logins apply only to a multi-use secret ID. For a multi-use secret ID, UsedRequest,
+	// UsedClient and UsedToken stay empty. Instead, each token issued for the secret ID refers to
+	// it in a ClaimSecretID claim.
 	Uses   uint32 // maximum number of logins; 0 for a single-use secret ID
 	Logins uint32 // number of logins so far; set by Apply
 
@@ -66,8 +66,8 @@ type Certificate struct {
 	Expires   int64
 	MAC       []byte
 
-	// Revocations is the value of the principal's revocation counter when the certificate was
-	// created. Incrementing that counter revokes the certificate. Apply sets this field.
+	// Revocations is the value that the principal's revocation counter had when the certificate was
+	// created. Incrementing the principal's counter revokes the certificate. Apply sets this field.
 	Revocations uint64
 	Changed     uint64 // Raft index of the last change; set by Apply
 }
@@ -110,15 +110,15 @@ const (
 
 func objOrigin(object string) string { return prefixOrigin + object }
 
-// ClaimCertificate names the claim that links a token to the client certificate used to log in, so
-// that revoking the certificate revokes the token. The claim's value is the hash of the
-// certificate's key, in hex. A certificate token has no other claim, and its BindingEpoch is the
-// certificate's Origin.Epoch.
+// ClaimCertificate is the name of a token claim that identifies the client certificate used to log
+// in. Through this claim, revoking the certificate also revokes the token. The claim's value is the
+// hash of the certificate's key, in hex. A token with this claim has no other claims, and its
+// BindingEpoch is the certificate's Origin.Epoch.
 const ClaimCertificate = "certificate"
 
-// ClaimSecretID names the claim that links a token to the multi-use secret ID used to log in, so
-// that revoking the secret ID revokes the token. The claim's value is the hash of the secret ID, in
-// hex. A token with this claim has no other claims.
+// ClaimSecretID is the name of a token claim that identifies the multi-use secret ID used to log
+// in. Through this claim, revoking the secret ID also revokes the token. The claim's value is the
+// hash of the secret ID, in hex. A token with this claim has no other claims.
 const ClaimSecretID = "secret-id"
 
 // secretIDValid returns false if the token was issued for a multi-use secret ID that no longer
@@ -197,8 +197,8 @@ func (s *Store) Enrollment(hash []byte) (Enrollment, bool) {
 	return read[Enrollment](s, ObjEnrollment(hash))
 }
 
-// Certificate returns the client certificate for the SHA-256 of a PKIX public key, unless the
-// certificate was revoked.
+// Certificate returns the client certificate whose PKIX public key has the given SHA-256 hash. It
+// returns false if the certificate does not exist or was revoked.
 func (s *Store) Certificate(key []byte) (Certificate, bool) {
 	return readAlive[Certificate](s, ObjCertificate(key))
 }
@@ -247,8 +247,8 @@ func (t *tx) putEnrollment(e Enrollment) Code {
 	return CodeOK
 }
 
-// apply creates the user. If the command is a retry, the user already exists, so apply only
-// replaces the token from the first attempt.
+// apply creates the user. If the command is a retry, the user already exists. In that case, apply
+// only replaces the login token that the original request stored.
 func (b *Enroll) apply(t *tx) outcome {
 	name := ObjUser(b.User.Name)
 	if b.Token.Principal != name {

@@ -80,7 +80,7 @@ func TestRevokingAllTokensAtOnce(t *testing.T) {
 				w.want(fsm.CodeDenied, w.login("user/bob", "b3"))
 				w.ok(w.disable("user/bob", false))
 			}
-			// Revoked tokens stay revoked, and later ones are not affected.
+			// Revoked tokens stay revoked, and tokens issued after the revocation are valid.
 			w.ok(w.login("user/bob", "b4"))
 			if _, ok := w.s.Token(fsmtest.HashOf("b1")); ok {
 				t.Error("a revoked token came back")
@@ -98,8 +98,8 @@ func TestRevokingAllTokensAtOnce(t *testing.T) {
 	w.want(fsm.CodeNotFound, w.login("user/none", "x"))
 }
 
-// The response to a one-time login was lost, and the client retries with the same request id and
-// key. It gets a new token, and the first one is revoked.
+// The response to a login with a one-time credential was lost. The client retries with the same
+// request ID and client key. The client gets a new token, and the first token is revoked.
 func TestLoginRetry(t *testing.T) {
 	for _, oneTime := range []bool{true, false} {
 		w := newFixture(t)
@@ -131,8 +131,8 @@ func TestLoginRetry(t *testing.T) {
 		if oneTime {
 			w.want(fsm.CodeUsed, login("thief", "client", w.RequestID()))
 			w.want(fsm.CodeUsed, login("thief", "client", [16]byte{}))
-			// The secret ID remembers the request ID of its login, so the request is recognized
-			// even if it names another principal.
+			// The secret ID stores the request ID of the login that used it. A reuse of that
+			// request ID is therefore detected even if the command names another principal.
 			disguised := login("thief", "other", request)
 			disguised.Principal = "anonymous"
 			w.want(fsm.CodeUsed, disguised)
@@ -247,8 +247,8 @@ func TestUsersAndRoles(t *testing.T) {
 	w.want(fsm.CodeInvalid, w.user("a/b"))
 	update := func(u fsm.User) fsm.Command { return w.do(&fsm.UserPut{User: u, Update: true}) }
 	w.want(fsm.CodeNotFound, update(fsm.User{Name: "none"}))
-	// Only PrincipalDisable may change Disabled, because it also revokes tokens and protects the
-	// last SecurityEngineer.
+	// UserPut must not change the Disabled field. Only the PrincipalDisable command may, because
+	// that command also revokes tokens and keeps the last SecurityEngineer enabled.
 	w.want(fsm.CodeInvalid, update(fsm.User{Name: "alice", Disabled: true}))
 	w.want(fsm.CodeInvalid, w.do(&fsm.UserPut{User: fsm.User{Name: "new", Disabled: true}}))
 	w.want(fsm.CodeOK, update(fsm.User{Name: "bob", Password: []byte("sealed")}))
@@ -473,8 +473,8 @@ func TestOriginOfCredentials(t *testing.T) {
 	}
 	w.want(fsm.CodeNotFound, w.do(&fsm.CredentialRevoke{SecretID: id}))
 	w.want(fsm.CodeNotFound, w.do(&fsm.CredentialRevoke{}))
-	// let the credentials expire; the invariant check at the end of the test verifies that they
-	// leave no Origin behind
+	// Let the credentials expire. The invariant check at the end of the test verifies that their
+	// Origin records were deleted too.
 	w.later(3 * hour)
 }
 

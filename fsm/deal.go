@@ -2,10 +2,10 @@ package fsm
 
 import "slices"
 
-// Nodes unseal each other with Shamir shares of the root key. A deal is one set of such shares. To
-// replace the shares (a reshare), the leader proposes a new deal and sends each node its share.
-// Once enough nodes have proven that they hold their shares, the leader commits the deal, and the
-// shares of older deals are destroyed.
+// Nodes unseal each other with Shamir shares of the root key. A deal is one set of such shares.
+// Replacing the shares is called a reshare. The leader proposes a new deal and sends each node its
+// share. Once enough nodes have proven that they hold their shares, the leader commits the deal.
+// The shares of older deals are then destroyed.
 
 // Deal is one set of Shamir shares of the root key, distributed among the nodes.
 type Deal struct {
@@ -36,8 +36,8 @@ type DealCommit struct {
 // DealAbort discards the pending deal (set of Shamir shares).
 type DealAbort struct{ Number uint64 }
 
-// DealRetire records that every node in Deal.Provers knows which deal (set of Shamir shares) is
-// active. The shares of older deals can then be destroyed.
+// DealRetire is the command that allows nodes to destroy their older Shamir shares. It records that
+// every node in Deal.Provers has learned that the deal (set of shares) with this number is active.
 type DealRetire struct{ Number uint64 }
 
 // ShareRelease records that one node (Holder) is about to send its Shamir share to another node
@@ -53,8 +53,8 @@ const prefixDeal = "deal/"
 
 func objDeal(number uint64) string { return prefixDeal + string(be64(number)) }
 
-// Deal returns the deal (set of Shamir shares) with the given number, if it is pending, active, or
-// replaced but not yet retired.
+// Deal returns the deal (set of Shamir shares) with the given number. It finds pending and active
+// deals, and replaced deals that DealRetire has not retired yet.
 func (s *Store) Deal(number uint64) (Deal, bool) { return read[Deal](s, objDeal(number)) }
 
 // Deals lists the deals (sets of Shamir shares) that are not retired, oldest first.
@@ -70,8 +70,9 @@ func (b *DealPropose) apply(t *tx) outcome {
 	if n == 0 || n > 255 || d.Threshold < 1 || d.Threshold > n || len(d.Root) == 0 {
 		return reject(CodeInvalid)
 	}
-	// The shares must be for the current root key or the next root key. In the second case, the
-	// RootKeyRotate command activates the key and its shares together.
+	// The shares must be for the current generation of the root key or for the next generation.
+	// Shares for the next generation become active together with the new root key, in the
+	// RootKeyRotate command.
 	if d.RootGeneration != cluster.RootGeneration && d.RootGeneration != cluster.RootGeneration+1 {
 		return superseded(ObjCluster)
 	}

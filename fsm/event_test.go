@@ -33,7 +33,8 @@ func TestEventsTellWhatHappened(t *testing.T) {
 	if all := w.events(fsm.Cursor{}); !slices.Equal(all, []string{"1 ml/db@1"}) {
 		t.Errorf("from the beginning: %q", all)
 	}
-	// A rejected record emits no event. The events of the other records keep their order.
+	// A rejected command emits no event. The events of the other commands in the Raft entry keep
+	// their order.
 	rejected := w.Put("ml", "db", 9)
 	if codes := w.apply(w.Put("ml", "db", 2), rejected, w.Put("ml", "other", 1),
 		w.remove("db", 1, 2)); codes[1].Code != fsm.CodeSuperseded {
@@ -66,8 +67,8 @@ func TestEventsTellWhatHappened(t *testing.T) {
 	if !slices.Equal(one, all) || len(all) != len(want) {
 		t.Errorf("one by one %+v, at once %+v", one, all)
 	}
-	// The cursor advances even if there are no new events. It is unchanged if this node is behind
-	// the cursor.
+	// The returned cursor advances even if there are no new events. If the given cursor is ahead of
+	// this node's state, it is returned unchanged.
 	w.ok(w.tick())
 	if _, next, ok := w.s.Events(all[len(all)-1].At(0), 10); !ok || next != w.s.EventsEnd() {
 		t.Errorf("after a tick: %+v, %t", next, ok)
@@ -121,7 +122,8 @@ func TestEventsHaveAFloor_Slow(t *testing.T) {
 	if n := count(begin); n != -1 {
 		t.Errorf("below the floor %d events were told", n)
 	}
-	// If one entry emits more than MaxEvents events, its own first events are dropped.
+	// If one Raft entry emits more than MaxEvents events, the oldest of those events are dropped
+	// immediately.
 	numbers = numbers[2:]
 	fill(fsm.MaxEvents/len(numbers) + 1)
 	list, _, ok := w.s.Events(w.s.EventsEnd(), 1)

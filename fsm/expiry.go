@@ -12,9 +12,10 @@ import (
 
 func sweepLimit(records int) int { return 64 + 2*records }
 
-// sweeps holds the positions at which the next scans for expired objects start. The positions let
-// Apply skip a scan when nothing has expired, and skip the tombstones of deleted keys. A position
-// that is too early only makes the scan slower.
+// The `sweeps` type holds the start positions for the next scans for expired objects. With these
+// positions, Apply can skip a scan when nothing has expired, and a scan need not step over the
+// tombstones of deleted keys. A position that is too early is harmless, and only makes the scan
+// slower.
 type sweeps struct {
 	expiry, requests int64  // cluster times in Unix milliseconds
 	lease            string // database key at which the scan of "leasedue/" starts
@@ -33,8 +34,8 @@ func (t *tx) setExpiry(at int64, object string) {
 // clearExpiry cancels the deletion that setExpiry scheduled with the same arguments.
 func (t *tx) clearExpiry(at int64, object string) { t.del(objExpiry(at, object)) }
 
-// sweep deletes expired objects, and the expired results that were stored to detect retried
-// requests. The `limit` argument applies to each of the two groups separately.
+// sweep deletes two groups of expired data: stored objects, and the request results that are kept
+// to detect retries. It deletes at most `limit` items from each group.
 func (t *tx) sweep(limit int) {
 	if t.s.sweeps.expiry <= t.time {
 		t.s.sweeps.expiry = t.sweepKeys(prefixExpiry, t.s.sweeps.expiry, 8, t.time, limit, func(key string) {
@@ -64,8 +65,9 @@ func (t *tx) dropExpired(name string) {
 }
 
 // sweepKeys deletes up to `limit` committed keys whose time is at or before `until`, and calls
-// `drop` for each key. A key consists of `prefix`, a big-endian time of `width` bytes, and a
-// suffix. The result is a lower bound on the times of the remaining keys.
+// `drop` for each key. The scan starts at the time `from`. A key consists of `prefix`, a big-endian
+// time of `width` bytes, and a suffix. The result is a lower bound on the times of the remaining
+// keys.
 func (t *tx) sweepKeys(prefix string, from int64, width int, until int64, limit int, drop func(key string)) int64 {
 	lower := binary.BigEndian.AppendUint64([]byte(prefix), uint64(max(from, 0))<<(8*(8-width)))[:len(prefix)+width]
 	for k := range t.s.keys(prefix, string(lower)) {

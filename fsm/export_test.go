@@ -30,7 +30,8 @@ func (s *Store) Prune(index, below uint64) Code {
 	return code
 }
 
-// Overwrite corrupts the state by changing the value of a numbered key.
+// Overwrite corrupts the state for a test. It applies `change` to the value stored under
+// db.NumberedKey(prefix, n).
 func (s *Store) Overwrite(prefix string, n uint64, change func([]byte)) error {
 	key := db.NumberedKey(prefix, n)
 	value, closer, err := db.Pebble(s.db).Get(key)

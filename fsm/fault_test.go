@@ -125,8 +125,9 @@ func (f *faultFile) Sync() error {
 	return f.fs.do("sync "+f.name, f.File.Sync)
 }
 
-// faultDir wraps a directory. If syncing a database directory fails, it simulates a crash at once,
-// because Pebble would panic.
+// faultDir is an open directory with fault injection. If the injected fault hits the sync of a
+// database directory, faultDir immediately simulates a crash, because Pebble would panic on that
+// error.
 type faultDir struct{ faultFile }
 
 func (f *faultDir) Sync() error {
@@ -141,8 +142,9 @@ func (f *faultFile) SyncData() error {
 	return f.fs.do("sync "+f.name, f.File.SyncData)
 }
 
-// faulty runs a step on a node and fails the nth disk operation. It reports whether the step
-// reached that operation. A node that halts counts as crashed.
+// faulty runs the `step` function on a node, and injects an error into the nth disk operation. It
+// reports whether the step performed at least n operations. If the node halts, faulty treats that
+// as a crash.
 func faulty(
 	t *testing.T, n int, persisted bool, prepare func(*replica), step func(*replica) error,
 	check func(r *replica, stepErr error),
@@ -173,10 +175,10 @@ func faulty(
 	case stepErr = <-done:
 	case stepErr = <-halted:
 	}
-	// If the fault hit one of Pebble's goroutines, the step keeps running although a real process
-	// would have exited. It could still take a snapshot and truncate the log. So clone the log
-	// before the disk. In the other order, the clones could lack both the snapshot and the
-	// truncated entries.
+	// Simulate a crash by cloning the Raft log first and the disk second. The order matters if the
+	// fault hit one of Pebble's goroutines. The step then keeps running, although a real process
+	// would have exited, and may still take a snapshot and truncate the log. In the opposite order,
+	// the disk clone could lack the snapshot while the log clone lacks the truncated entries.
 	log := cloneLog(t, r.log)
 	hit := fs.disarm()
 	if hit == "" {
@@ -222,8 +224,8 @@ func cloneLog(t *testing.T, log *raft.InmemStore) *raft.InmemStore {
 	return out
 }
 
-// Each disk operation of a snapshot fails in turn, and the node then crashes. The state must be
-// intact, and the existing snapshots must be restorable.
+// The test takes a snapshot repeatedly. Each time, a different disk operation fails and the node
+// then crashes. The state must stay intact, and the existing snapshots must be restorable.
 func TestSnapshotFaults(t *testing.T) {
 	steady := newReplica(t)
 	history := historyOf(steady, 60)
@@ -254,8 +256,8 @@ func TestSnapshotFaults(t *testing.T) {
 	})
 }
 
-// Each disk operation of receiving and restoring a snapshot fails in turn. The node must have
-// either the old or the new state, and a second attempt must succeed.
+// The test receives and restores a snapshot repeatedly. Each time, a different disk operation
+// fails. The node must have either the old or the new state, and a second restore must succeed.
 func TestRestoreFaults_Slow(t *testing.T) {
 	leader := newReplica(t)
 	history := historyOf(leader, 60)

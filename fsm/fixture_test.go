@@ -70,7 +70,7 @@ func (w *fixture) want(code fsm.Code, c fsm.Command) fsm.Result {
 	if r.Code != code {
 		w.t.Errorf("code %d, want %d: %+v", r.Code, code, r)
 	}
-	// Every result except these three must write an audit record with the outcome.
+	// Every result except the three codes below must write an audit record with the outcome.
 	leaves := w.s.AuditSize() - before
 	switch r.Code {
 	case fsm.CodeSuperseded, fsm.CodeFenced, fsm.CodeClock:

@@ -17,8 +17,9 @@ import (
 
 var update = flag.Bool("update", false, "add formats that are new to the golden file")
 
-// goldenText overrides the sample value of a string field in the golden file. The default sample
-// value is the field's name, so a renamed field needs an entry here with its old name.
+// goldenText overrides the sample values of string fields in the golden file. By default, a field's
+// sample value is its own name. Renaming a field would therefore change the golden bytes, so this
+// map gives a renamed field its old name as the value.
 var goldenText = map[string]string{"RPID": "Site"}
 
 // fill recursively sets every exported field of v to a nonzero value that differs from the
@@ -65,7 +66,7 @@ func filled[T any](v *T) *T {
 	return v
 }
 
-// goldens returns a sample encoding of every stored format, and its decoder if there is one.
+// goldens returns a sample encoding of every stored format, and the format's decoder if it has one.
 func goldens() (names []string, forms map[string][]byte, back map[string]func(
 	[]byte,
 ) (any, error), values map[string]any) {
@@ -163,9 +164,9 @@ func goldens() (names []string, forms map[string][]byte, back map[string]func(
 	return names, forms, back, values
 }
 
-// Every build must read the logs and disks of all tagged releases, so a line of the golden file
-// never changes after a tag. A new format gets a new format number and a line of its own. The flag
-// -update only adds lines.
+// Every build must be able to read the data that any tagged release stored. So once a line of the
+// golden file has been released, it must never change. A new format gets a new format number and
+// its own line. The -update flag only adds lines.
 func TestFormatsAreGolden(t *testing.T) {
 	const path = "testdata/format2.golden"
 	names, forms, back, values := goldens()
@@ -269,7 +270,7 @@ func TestMACCoversWhatGrants(t *testing.T) {
 			}
 		}
 	}
-	// Moving a byte from one field to the next changes the encoding.
+	// Moving a byte from one field to the next must change the bytes that the MAC covers.
 	if bytes.Equal((RoleBinding{Role: "ab", Principal: "c"}).MACBody(),
 		(RoleBinding{Role: "a", Principal: "bc"}).MACBody()) {
 		t.Error("two role bindings share one body")

@@ -8,29 +8,32 @@ import (
 	"strings"
 )
 
-// A grant is a stored object that grants access or sends data out of the cluster, and that keeps
-// working when its author is disabled. The `stored` table classifies every type of object, and
-// Store.GrantsBy follows that table.
+// A grant is a stored object that gives access or sends data out of the cluster. A grant keeps
+// working even after the principal that wrote it is disabled. The `stored` table says which types
+// of objects are grants, and Store.GrantsBy uses that table.
 
-// grantClass says whether a type of object is a grant, and who counts as its author. The zero value
-// is invalid, so that each new type has to be classified.
+// grantClass says whether a type of object is a grant (see Grant), and how its authors are
+// determined. The zero value is invalid, so that each new type has to be classified explicitly.
 type grantClass uint8
 
 const (
-	// noGrant objects grant nothing, such as indexes and secret values. The class includes tokens,
-	// leases and one-time links, which are revoked when their creator is disabled, and enrollments,
-	// which only key holders create.
+	// noGrant is the class of objects that are not grants, such as indexes and secret values.
+	// Tokens, leases and one-time links are in this class because they are revoked when their
+	// creator is disabled. Enrollments are in this class because only key holders create them.
 	noGrant grantClass = iota + 1
-	// grantOfCreator objects name their creators, in their own fields (see authored) or in an
-	// Origin. Whoever replaces such an object becomes its only author.
+	// grantOfCreator is the class of grants whose author is their creator. The creator is recorded
+	// in the object's own fields (see authored) or in an Origin. A principal that replaces the
+	// object becomes its only author.
 	grantOfCreator
-	// grantOfEditors objects can be changed in part, so a change may leave a backdoor of an earlier
-	// author in place. Apply records every user or workload that changes a field which the MAC
-	// covers. The type must implement MACed.
+	// grantOfEditors is the class of grants that have every editor as an author. These objects can
+	// be partially updated, so a backdoor added by an earlier editor can survive a later change.
+	// Apply records every user or workload that changes a field covered by the MAC. The type must
+	// implement MACed.
 	grantOfEditors
 )
 
-// authored is implemented by the grantOfCreator objects that have no Origin.
+// authored is implemented by grants that record their creator in their own fields instead of in an
+// Origin object. See grantOfCreator.
 type authored interface{ authoredBy(principal string) bool }
 
 func (o *Policy) authoredBy(p string) bool       { return o.By == p }
@@ -48,7 +51,7 @@ func (o *roleSet) authoredBy(p string) bool {
 	return slices.ContainsFunc(o.Bindings, func(b RoleBinding) bool { return b.By == p })
 }
 
-// authorList holds the users and workloads that have changed a grantOfEditors object.
+// authorList holds the users and workloads that have edited one object of the class grantOfEditors.
 type authorList struct{ Principals []string }
 
 const prefixAuthors = "authors/"
@@ -68,11 +71,12 @@ func GrantKinds() []string {
 }
 
 // GrantsBy yields the grants that a principal has created or changed, sorted by kind and name. It
-// omits revoked credentials, but not expired ones. It scans all grants in the cluster.
+// includes expired credentials, and omits revoked credentials. It scans all grants in the cluster.
 func (s *Store) GrantsBy(principal string) iter.Seq[Grant] {
 	return func(yield func(Grant) bool) {
 		for _, kind := range GrantKinds() {
-			// The keys KIND and KIND/NAME sort before those of kinds whose names begin with KIND.
+			// The prefix scan also finds other kinds whose names start with this kind's name. Their
+			// keys sort after KIND and KIND/NAME, so stop at the first such key.
 			for key, o := range s.scan(kind, "") {
 				k, name, _ := strings.Cut(key, "/")
 				if k != kind {
@@ -102,8 +106,9 @@ func authorsOf(f finder, name string) []string {
 	return nil
 }
 
-// recordAuthors adds the command's principal to the authors of the grantOfEditors objects that the
-// command has changed, and deletes the authors of those that it has deleted.
+// recordAuthors updates the author lists of the grantOfEditors objects that the current command has
+// written. For a changed object, it adds the command's principal to the list. For a deleted object,
+// it deletes the list.
 func (t *tx) recordAuthors() {
 	for _, w := range t.staged {
 		if kindOf(w.name).grant != grantOfEditors {
@@ -120,7 +125,8 @@ func (t *tx) recordAuthors() {
 	}
 }
 
-// addAuthors records principals as authors of a grantOfEditors object. It skips nodes.
+// addAuthors adds principals to the author list of the named grantOfEditors object. It adds only
+// users and workloads, and ignores other principals such as nodes.
 func (t *tx) addAuthors(name string, principals ...string) {
 	for _, p := range principals {
 		if have := authorsOf(t, name); isIdentity(p) && !slices.Contains(have, p) {

@@ -8,8 +8,9 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Everybody who has changed a grant stays its author until it is deleted. The leader enacts a sink,
-// so the sink inherits its authors from the change.
+// Every principal that has changed a grant remains one of its authors until the grant is deleted.
+// An audit sink is a special case: the leader creates it from a proposed change, so the sink
+// inherits the authors of that change.
 func TestAuthorsOfGrants(t *testing.T) {
 	w := newFixture(t)
 	want := func(principal string, grants ...string) {

@@ -149,9 +149,9 @@ func (b *UserPut) apply(t *tx) outcome {
 	case b.Update && have == nil:
 		return reject(CodeNotFound)
 	case b.Update && have.Disabled != user.Disabled, !b.Update && user.Disabled:
-		// Reject a change to Disabled, which needs the PrincipalDisable command. Only
-		// PrincipalDisable revokes the user's credentials and ensures that one SecurityEngineer
-		// stays enabled.
+		// Reject a change to the Disabled field. That change must use the PrincipalDisable command,
+		// which also revokes the user's credentials and ensures that one SecurityEngineer stays
+		// enabled.
 		return reject(CodeInvalid)
 	case b.Update:
 		user.Created = have.Created

@@ -28,8 +28,8 @@ type IDKey struct {
 // are kept.
 type IDProviderDelete struct{}
 
-// IDAudiences lists the audiences (aud claims) for which runs of a pipeline may obtain ID tokens.
-// When applied as a command, it replaces the previous list.
+// IDAudiences lists the audiences (aud claims) for which the jobs of a CI pipeline may obtain OIDC
+// ID tokens. When applied as a command, it replaces the previous list.
 type IDAudiences struct {
 	Vault, Pipeline string
 	Audiences       []IDAudience
@@ -65,8 +65,8 @@ func (s *Store) IDProvider() (IDProvider, bool) {
 }
 
 // IDAudiences returns the ID token audiences of a pipeline. The caller may modify the list. The
-// result's Vault and Pipeline fields come from the arguments. An object copied from another
-// pipeline therefore fails MAC verification.
+// result's Vault and Pipeline fields are set from the arguments, not from the stored object. As a
+// result, an object that was copied from another pipeline's database key fails MAC verification.
 func (s *Store) IDAudiences(vault, pipeline string) (IDAudiences, bool) {
 	a, ok := read[IDAudiences](s, ObjIDAudiences(vault, pipeline))
 	a.Vault, a.Pipeline, a.Audiences = vault, pipeline, slices.Clone(a.Audiences)

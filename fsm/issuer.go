@@ -20,8 +20,8 @@ const (
 // Kinds of issuers.
 const (
 	IssuerOIDC = "oidc" // signs JWTs; Issuer.URL is their iss claim
-	// signs X.509-SVIDs and JWT-SVIDs; Issuer.URL is the trust domain, such as
-	// "spiffe://example.org"
+	// A SPIFFE issuer signs X.509-SVIDs and JWT-SVIDs. Its Issuer.URL is the trust domain, such as
+	// "spiffe://example.org".
 	IssuerSPIFFE = "spiffe"
 )
 
@@ -91,7 +91,8 @@ type ClaimBindingPut struct{ Binding ClaimBinding }
 // it.
 type ClaimBindingDelete struct{ Name string }
 
-// assertion records that a single-use token from an identity provider has been used to log in.
+// assertion records that a single-use assertion (a token or certificate from an identity provider)
+// has been used to log in.
 type assertion struct {
 	Request [16]byte // request ID of the login, to recognize retries
 	Client  []byte
@@ -224,9 +225,9 @@ func (b *ClaimBindingDelete) apply(t *tx) outcome {
 	return out
 }
 
-// bindingValid reports whether the issuer and claim binding used to obtain a token still exist,
-// with unchanged Epoch values. The token's claims are not checked here, but by the node that
-// handles each request.
+// bindingValid reports whether the issuer and the claim binding that were used to obtain the token
+// t still exist, with unchanged Epoch values. It does not check the token's claims. The node that
+// handles a request does that.
 func bindingValid(f finder, t *Token) bool {
 	if t.Binding == "" {
 		return true

@@ -113,8 +113,8 @@ func TestFederatedLoginEndsWithItsIssuerOrBinding(t *testing.T) {
 	}
 }
 
-// Apply does not revoke tokens when an issuer's keys or a binding's conditions change. Instead, the
-// proposer checks each token's claims again.
+// Apply does not revoke tokens when an issuer's keys or a claim binding's conditions change.
+// Instead, the node that handles a request checks the token's claims again.
 func TestFederatedLoginOutlivesChanges(t *testing.T) {
 	w := federated(t, nil)
 	w.ok(w.Federated(w.s, "ml/b", "one", "jwt"))
@@ -155,8 +155,9 @@ func TestAssertionLogsInOnce(t *testing.T) {
 	late.Body = b
 	w.want(fsm.CodeExpired, late)
 	w.later(600_001)
-	// the state machine has forgotten the assertion, so only the proposer's check of the exp claim
-	// would stop this replay
+	// The state machine has deleted its record of the assertion's use, so it accepts this replay.
+	// In production, the proposing node would reject the assertion, because its exp claim has
+	// passed.
 	w.ok(w.Federated(w.s, "ml/b", "seven", "jwt"))
 }
 
@@ -185,8 +186,8 @@ func TestIssuersAndBindings(t *testing.T) {
 	w.ok(w.do(&fsm.IssuerPut{Issuer: fsmtest.Issuer("ci")}))
 }
 
-// A restore or a recovery loses the end of the log. An assertion issued before then may already
-// have been used, so it is rejected.
+// A restore or a disaster recovery loses the newest Raft log entries, which may have recorded the
+// use of an assertion. So any assertion that was issued before that event is rejected.
 func TestAssertionFromBeforeARestoreIsRejected(t *testing.T) {
 	hold := func(t *testing.T, s *fsm.Store, w *fixture, until int64) {
 		t.Helper()

@@ -77,7 +77,8 @@ func (b *KeyAdd) apply(t *tx) outcome {
 }
 
 // hasStaleRoot reports whether a new key is wrapped by a root key other than the current one. That
-// happens if the root key was rotated after the command was built. No node could unwrap the key.
+// happens if the root key was rotated after the command was built. If such a key were stored, no
+// node could unwrap it.
 func (t *tx) hasStaleRoot(key *WrappedKey) bool {
 	return key.RootGeneration != t.cluster().RootGeneration
 }
@@ -121,8 +122,8 @@ func (t *tx) putKey(key WrappedKey) {
 	t.put(ObjKey(key.Purpose), &keyHead{Purpose: key.Purpose, Current: key.Generation, Changed: t.index})
 }
 
-// updateKeyCounts updates the usage counters of a key generation. WrappedKey.Changed is left as it
-// is, because the key material stays the same.
+// updateKeyCounts updates the usage counters of a key generation. It does not update
+// WrappedKey.Changed, because the key material stays the same.
 func (t *tx) updateKeyCounts(purpose string, generation uint32, change func(*WrappedKey)) {
 	name := objKeyGen(purpose, generation)
 	if have := find[WrappedKey](t, name); have != nil {

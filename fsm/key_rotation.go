@@ -56,13 +56,13 @@ type KeyRotationBegin struct {
 	Done bool
 }
 
-// RootKeyRotate activates a new root key. The Keys field must hold every stored key generation,
-// re-encrypted under the new root key. Otherwise the command fails with CodeSuperseded. As an
-// exception, old and unused generations of vault keys may be omitted, which deletes them. Any new
-// generations in Keys become current.
+// RootKeyRotate activates a new root key. The Keys field must hold every stored generation of every
+// key, re-encrypted under the new root key. Otherwise the command fails with CodeSuperseded. As an
+// exception, Keys may omit old and unused generations of vault keys, which are then deleted. Any
+// new generations in Keys become current.
 //
-// The command also activates the nodes' Shamir shares of the new root key. The Deal field is the
-// number of that pending set of shares. If Deal is 0, no node holds a share afterward.
+// The command also activates the nodes' pending set of Shamir shares for the new root key. The Deal
+// field is the number that identifies this set. If Deal is 0, no node holds a share afterward.
 type RootKeyRotate struct {
 	Deal           uint64
 	Provers        []string
@@ -197,9 +197,9 @@ func (b *KeyRotationBegin) apply(t *tx) outcome {
 	return done()
 }
 
-// canRotateKey reports whether the named keys can be rotated now. A new root key reaches the other
-// nodes only through Shamir shares, so rotating it requires either shares (Cluster.Deal != 0) or a
-// single-node cluster.
+// canRotateKey reports whether the named keys can be rotated now. Other nodes can obtain a new root
+// key only through Shamir shares. Rotating the root key therefore requires that the nodes hold
+// shares (Cluster.Deal != 0), or that the cluster has only one node.
 func (t *tx) canRotateKey(name string) bool {
 	switch name {
 	case KeyNodeShares:
@@ -272,8 +272,9 @@ func (b *RootKeyRotate) apply(t *tx) outcome {
 	return done()
 }
 
-// isUnusedKey reports whether name is an outdated generation of a vault's key that wraps no data
-// key. RootKeyRotate may omit such a generation.
+// isUnusedKey reports whether the key generation stored under the database key `name` is unused. An
+// unused generation belongs to a vault's key, is not the current generation, and encrypts no data
+// key. RootKeyRotate may omit unused generations.
 func (t *tx) isUnusedKey(name string) bool {
 	key := find[WrappedKey](t, name)
 	_, isVault := vaultOf(key.Purpose)

@@ -183,8 +183,8 @@ func secondVaultKey() *fsm.KeyAdd {
 	return &fsm.KeyAdd{Key: fsm.WrappedKey{Purpose: "vault/ml", Generation: 2, RootGeneration: 1, Ciphertext: []byte("k")}}
 }
 
-// A key that was wrapped just before a root key rotation must not be stored after it. Its vault
-// would be unusable forever.
+// A vault key that was wrapped under the old root key must be rejected after a root key rotation.
+// If the key were stored, its vault would be permanently unusable.
 func TestKeysWrappedByAnOldRootAreRejected(t *testing.T) {
 	w := newFixture(t)
 	rotation := &fsm.RootKeyRotate{RootGeneration: 2, RootID: []byte("id"), KeyHolderRoot: []byte("sealed")}

@@ -6,9 +6,9 @@ import (
 	"slices"
 )
 
-// KeyHolderSet is a set of key shares, one for each key holder, that together can unseal the
-// cluster. A proposed set takes effect once enough key holders have confirmed that they can decrypt
-// their shares. Until then, the old set stays valid.
+// KeyHolderSet is a set of Shamir shares that together can unseal the cluster. Each share belongs
+// to one person, a key holder. A proposed set takes effect once enough key holders have confirmed
+// that they can decrypt their shares. Until then, the old set stays valid.
 type KeyHolderSet struct {
 	Deal       []byte // public information about the key holders' Shamir shares, as an encoded shares.Deal
 	Key        []byte // HPKE public key; the key holders' combined shares yield the seed of this key pair

@@ -6,7 +6,7 @@ import (
 )
 
 // Body is the operation that a command performs. There is one implementation for each type of
-// command. The type's other properties are listed in the `kinds` table; see Kind.
+// command. The `kinds` table lists the other properties of each command type. See Kind.
 type Body interface {
 	// apply validates the command against the state in t, and stages the command's changes. The
 	// changes take effect only if the result is CodeOK.
@@ -21,14 +21,14 @@ type Kind struct {
 
 	Unaudited bool // the command is not audited, because it reveals no secret and grants no access
 	NoDedup   bool // retries are not deduplicated, because the command is idempotent
-	// NoReplay means that a retry is applied again instead of returning the stored result. NoReplay
-	// is set for commands that return a token or password, because the cluster does not store these
-	// values.
+	// NoReplay means that a retried request is applied again, instead of getting the stored result
+	// of the original request. It is set for commands that return a token or password. The cluster
+	// does not store these values, so it cannot return them a second time.
 	NoReplay    bool
 	WhileSealed bool // allowed while the cluster is sealed
 	Keyless     bool // may be proposed by a sealed leader, which has no keys to compute or verify MACs
-	// the command is frequent, so it does not notify background tasks of a change; see
-	// Store.Notable
+	// Routine marks a frequent command. Such a command does not immediately wake the background
+	// tasks that wait on Store.Notable.
 	Routine   bool
 	OneRecord bool   // the command's audit records are merged into a single record
 	Action    string // if set, Apply itself writes the audit record, using this reserved action name

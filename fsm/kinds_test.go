@@ -11,8 +11,8 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// Every type with an apply method is in the table of commands, has a unique number, and returns an
-// outcome in any state.
+// Every type with an apply method must be in the table of commands and have a unique number. Its
+// apply method must return an outcome regardless of the stored state.
 func TestTableOfKinds(t *testing.T) {
 	s, err := Open(Options{Dir: "state", FS: vfs.NewMem()})
 	if err != nil {

@@ -48,9 +48,9 @@ const (
 	MaxLeaseOptions = 64          // maximum options per role
 	MaxRoleLeases   = 1_000_000   // upper bound of LeaseRole.Limit
 	LeaseDeadline   = time.Minute // maximum time allowed between LeaseCreate and LeaseActivate
-	// LeaseSecondDropDelay applies to leases that were never activated. Their database user is
-	// dropped a second time, this long after Lease.Deadline, because a delayed request could create
-	// the user after the first drop.
+	// LeaseSecondDropDelay applies to leases that were never activated. A delayed request could
+	// create the database user of such a lease after the user was dropped. So the user is dropped a
+	// second time, this long after Lease.Deadline.
 	LeaseSecondDropDelay = 5 * time.Minute
 
 	LeaseTries          = 12 // failed attempts to drop a database user before the lease is marked irrevocable
@@ -64,13 +64,15 @@ const (
 // server, and for how long.
 type LeaseRole struct {
 	Vault, Name string
-	// random ID that changes whenever the role is updated; each lease refers to one revision
+	// Revision is a random ID that changes whenever the role is updated. Each lease refers to the
+	// revision under which it was created.
 	Revision [16]byte
 	Target   string // "postgresql", "mariadb", "mysql" or "redis"
 	// address of the database server, such as "postgresql db.example:5432"
 	Server string
 	Config TargetOptions // settings for the database server
-	// AdminPath locates the secret in Vault that has the credentials for creating users
+	// AdminPath is the path, in this role's vault, of the secret that holds the database admin
+	// credentials. Hizo uses them to create users.
 	AdminPath  string
 	DefaultTTL int64  // milliseconds
 	MaxTTL     int64  // maximum lease lifetime in ms, including renewals
@@ -84,8 +86,8 @@ type LeaseRole struct {
 
 func (o *LeaseRole) changed() uint64 { return o.Changed }
 
-// leaseTerms is one revision of a lease role. It is retained while it is current or any lease
-// refers to it.
+// leaseTerms is one stored revision of a lease role. It is kept as long as it is the role's current
+// revision or any lease refers to it.
 type leaseTerms struct {
 	Role    LeaseRole
 	Leases  uint32
@@ -124,7 +126,8 @@ type Lease struct {
 	State    LeaseState
 	Created  uint64 // Raft index at which the lease was created
 	Deadline int64  // time by which the lease must be activated, or it is revoked
-	// true once the lease was activated; its database user then needs to be dropped only once
+	// Confirmed is true once the lease has been activated. The database user of such a lease needs
+	// no second drop (see LeaseSecondDropDelay).
 	Confirmed bool
 	Drops     uint32 // number of times the database user was dropped successfully; see LeaseSecondDropDelay
 	Tries     uint32 // failed attempts to drop the database user since the last success
@@ -135,7 +138,9 @@ type Lease struct {
 	Login  string  // identifies the login that requested the lease; see LoginScope
 	Claims []Claim // claims of the requesting token, sorted
 	Group  string  // "group/NAME" if a user runs the pipeline as a member of that group
-	// Upstream is the upstream in Vault through which the lease was requested, or empty.
+	// Upstream names the Upstream object (an external server behind Hizo's credential proxy)
+	// through which the lease was requested. The object is in the lease's vault. The field is empty
+	// if the lease was requested directly.
 	Upstream string
 }
 
@@ -150,7 +155,8 @@ type LeaseRoleDelete struct{ Vault, Name string }
 
 // LeaseCreate creates a lease. A retry with the same request ID revokes the first lease and creates
 // a new one, because the client may not have received the first password. The new lease uses a
-// different database user, so that a delayed first attempt cannot overwrite the new password.
+// different database user. Otherwise a delayed statement from the original request could overwrite
+// the new password on the database server.
 type LeaseCreate struct{ Lease Lease }
 
 // LeaseActivate marks a lease as active, so that its password can be returned to the caller. The
@@ -208,8 +214,9 @@ func (l *Lease) scopes() []string {
 	return scopes
 }
 
-// HolderVault returns the vault of the workload or pipeline that holds the lease. It differs from
-// l.Vault only if the lease was obtained through a share.
+// HolderVault returns the vault of the workload or pipeline that holds the lease. The result
+// differs from l.Vault only if l.Vault has shared the lease role or upstream with the holder's
+// vault (see Share).
 func (l *Lease) HolderVault() string {
 	holder, isWorkload := strings.CutPrefix(l.Principal, "workload/")
 	if !isWorkload {
@@ -337,8 +344,9 @@ func (s *Store) Leases(of, name, cursor string, limit int) (leases []Lease, next
 	return s.pageLeases(prefix, cursor, limit, func(string) bool { return true })
 }
 
-// VaultLeases lists the leases of a vault's roles if `of` is LeasesOfRole. If it is LeasesOfShare,
-// it lists the leases that the vault holds of other vaults' roles. Pagination works as in
+// VaultLeases lists leases that relate to a vault. If `of` is LeasesOfRole, it lists the leases
+// issued by the vault's own lease roles. If `of` is LeasesOfShare, it lists the leases that the
+// vault has obtained from roles that other vaults share with it. Pagination works as in
 // Store.Leases.
 func (s *Store) VaultLeases(of, vault, cursor string, limit int) (leases []Lease, next string) {
 	return s.pageLeases(prefixLeaseOf+leaseScope(of, vault+"/"), cursor, limit, func(string) bool { return true })
@@ -418,8 +426,9 @@ func (s *Store) pageLeases(prefix, cursor string, limit int, want func(key strin
 	return leases, ""
 }
 
-// LeaseQueues maps each revocation queue that is not empty to the time of its next attempt. It does
-// one seek per queue, regardless of the number of leases.
+// LeaseQueues returns a map from the name of each non-empty revocation queue to the time of the
+// queue's next attempt to drop a database user. It does one database seek per queue, regardless of
+// the number of leases.
 func (s *Store) LeaseQueues() map[string]int64 {
 	out := map[string]int64{}
 	for from := ""; ; {
@@ -496,8 +505,8 @@ func (b *LeaseRolePut) apply(t *tx) outcome {
 	return done()
 }
 
-// dropTerms deletes a role revision if no lease refers to it. The caller must not pass a role's
-// current revision.
+// dropTerms deletes a revision of a lease role if no lease refers to that revision. The caller must
+// not pass a role's current revision.
 func (t *tx) dropTerms(revision [16]byte) {
 	if terms := find[leaseTerms](t, objLeaseTerms(revision)); terms != nil && terms.Leases == 0 {
 		t.del(objLeaseTerms(revision))

@@ -16,21 +16,24 @@ const (
 	LeasesOfRole      = "role"      // the scope name is the role's VAULT/NAME
 	LeasesOfPrincipal = "principal" // the scope name is workload/VAULT/NAME or user/NAME
 	LeasesOfPipeline  = "pipeline"  // the scope name is the pipeline's VAULT/NAME
-	// LeasesOfAdmin selects the leases whose database users were created with a given admin secret.
-	// The scope name is that secret's VAULT/PATH. This scope can be revoked but not listed.
+	// LeasesOfAdmin selects the leases whose database users were created with the admin credentials
+	// in a given secret. The scope name is that secret's VAULT/PATH. The leases in this scope can
+	// be revoked together, but cannot be listed.
 	LeasesOfAdmin = "admin"
 	LeasesOfLogin = "login" // LoginScope returns the scope name
 	LeasesOfClaim = "claim" // ClaimScope returns the scope name
-	// LeasesOfShare selects the leases that one vault holds through another vault's lease role or
-	// upstream. The scope name is WITH/VAULT/KIND/NAME, as in ShareName.
+	// LeasesOfShare selects the leases that one vault (WITH) has obtained through a lease role or
+	// upstream that another vault (VAULT) shares with it. The scope name is WITH/VAULT/KIND/NAME,
+	// as in ShareName.
 	LeasesOfShare = "share"
 
 	leasesOfPipelineUser = "pipelineuser" // the scope name is VAULT/PIPELINE/user/NAME or VAULT/PIPELINE/group/NAME
 )
 
-// LoginScope returns the name that groups the leases of one login (see LeasesOfLogin). Normally
-// each token forms its own group. Tokens from logins through an external identity provider share a
-// group if their principal, issuer and claims are equal, because one job may log in many times.
+// LoginScope returns the scope name that groups the leases obtained with one login (see
+// LeasesOfLogin). Normally each token has its own scope. Logins through an external identity
+// provider are an exception, because one job may log in that way many times. Their tokens share a
+// scope if they have the same principal, issuer and claims.
 func LoginScope(t Token) string {
 	if t.Issuer != "" {
 		return t.Principal + "/" + scopeHash(tuple(nil).text(t.Issuer).claims(t.Claims))
@@ -49,14 +52,15 @@ func scopeHash(t tuple) string {
 
 func leaseScope(kind, name string) string { return kind + "/" + name }
 
-// leaseMark marks all existing leases of a scope, such as a role, as revoked with a single write.
-// LeaseSweep later processes the leases in batches. Until then, the mark prevents the leases from
-// being renewed or activated.
+// leaseMark revokes a whole group of leases (a scope, such as all leases of a role) with a single
+// write. It covers the leases that exist when it is written. LeaseSweep later queues those leases
+// for revocation in batches. Until then, the mark prevents them from being renewed or activated.
 type leaseMark struct {
 	Scope string
 	Index uint64 // the mark covers leases created up to this Raft index
-	// Admin limits the mark to leases created with one admin secret. Vault and Path name the
-	// secret, and Version is its highest affected version.
+	// Admin restricts the mark to leases that were created with the admin credentials in one
+	// secret. Vault and Path name that secret. Version is the highest secret version whose leases
+	// are revoked.
 	Admin   bool
 	Vault   string
 	Path    string
@@ -97,8 +101,8 @@ type LeaseOutcomes struct{ Outcomes []LeaseOutcome }
 // LeaseOutcome is the result of one attempt to drop a lease's database user.
 type LeaseOutcome struct {
 	ID [16]byte
-	// value of Lease.Changed when the attempt began; the outcome is ignored if that value has
-	// changed
+	// Changed is the value of Lease.Changed when the attempt began. If the lease has changed since,
+	// this outcome is ignored.
 	Changed   uint64
 	Dropped   bool
 	Error     string // human-readable; never contains a secret
@@ -112,8 +116,8 @@ type LeaseRetry struct{ IDs [][16]byte }
 // LeaseForget deletes irrevocable leases (LeaseIrrevocable) without dropping their database users.
 type LeaseForget struct{ IDs [][16]byte }
 
-// beginRevocation queues a lease for revocation, unless its revocation has already begun. The
-// leader then drops the lease's database user.
+// beginRevocation queues a lease for revocation, so that the leader drops the lease's database
+// user. It does nothing if the revocation has already begun.
 func (t *tx) beginRevocation(l Lease) {
 	if l.State != LeaseCreating && l.State != LeaseActive {
 		return
@@ -213,8 +217,9 @@ func (n ShareName) leaseScope() string {
 	return leaseScope(LeasesOfShare, n.With+"/"+n.Vault+"/"+n.Kind+"/"+n.Name)
 }
 
-// revokeUnsharedLeases revokes the leases that the vault `with` holds of another vault, unless a
-// share still covers them. It does one seek per role or upstream that has such leases.
+// revokeUnsharedLeases revokes the leases that the vault `with` has obtained from the vault
+// `vault`, if `vault` no longer shares the lease's role or upstream with it. It does one database
+// seek for each role or upstream that has such leases.
 func (t *tx) revokeUnsharedLeases(vault, with string) {
 	if t.lookup(ShareName{Vault: vault, With: with, Kind: ShareVault}.Key()) != nil {
 		return
@@ -238,7 +243,8 @@ func (t *tx) revokeUnsharedLeases(vault, with string) {
 	}
 }
 
-// markLeases stores a revocation mark, unless its scope has no leases.
+// markLeases stores m, which revokes the leases in m's scope. It stores nothing if the scope has no
+// leases.
 func (t *tx) markLeases(m leaseMark) {
 	empty := true
 	for range t.names(leasesOf(m.Scope), "") {
@@ -261,8 +267,9 @@ func (t *tx) markLeases(m leaseMark) {
 	}
 }
 
-// name returns the mark's database key. A lease role can have one mark that covers all its leases,
-// plus one mark per admin secret.
+// name returns the database key of the revocation mark. Marks for an admin secret have their own
+// keys. A lease role can therefore have one mark for all its leases, plus one mark for each admin
+// secret.
 func (m *leaseMark) name() string {
 	if m.Admin {
 		return prefixLeaseMark + LeasesOfAdmin + "/" + m.Vault + "/" + m.Path + "\x00" + m.Scope
@@ -302,13 +309,17 @@ func (t *tx) isMarkedRevoked(l *Lease) bool {
 	return false
 }
 
-// leasesPerTurn is the most leases that a sweep examines for one group of marks before it moves on.
+// leasesPerTurn is the maximum number of leases that LeaseSweep examines for one owner's revocation
+// marks (leaseMark) before it moves on to the next owner. See afterMarkGroup.
 const leasesPerTurn = 8
 
-// apply first revokes expired leases, oldest first, and then the leases that are marked for
-// revocation. Each of the two can use at least half of the batch, and the groups of marks take
-// turns, so that no vault can keep another's leases from being revoked. It accepts the staged
-// changes after each lease, because lookups get slower as they accumulate.
+// apply starts revoking up to b.Limit leases. It first handles expired leases, oldest first, and
+// then leases that a leaseMark has revoked. If there are marks, half of the limit is reserved for
+// them. Marks are processed round-robin by owner, so that one vault cannot delay the revocation of
+// another vault's leases.
+//
+// The staged changes are accepted (tx.accept) after each lease, because lookups get slower as
+// staged changes accumulate.
 func (b *LeaseSweep) apply(t *tx) outcome {
 	limit := int(min(max(b.Limit, 1), MaxLeaseBatch))
 	next, reserved := b.From, 0
@@ -329,8 +340,9 @@ func (b *LeaseSweep) apply(t *tx) outcome {
 	return out
 }
 
-// nextMark returns the database key of the first mark at or after a position (LeaseSwept.Next). It
-// wraps around at the end, and returns "" if there is no mark.
+// nextMark returns the database key of the first leaseMark at or after the given position (see
+// LeaseSwept.Next). If there is none, the search wraps around to the first leaseMark. nextMark
+// returns "" if no leaseMark exists.
 func (t *tx) nextMark(position string) string {
 	for _, from := range []string{position, ""} {
 		for name := range t.names(prefixLeaseMark, prefixLeaseMark+from) {
@@ -340,8 +352,9 @@ func (t *tx) nextMark(position string) string {
 	return ""
 }
 
-// afterMarkGroup returns the position after the marks that have the same kind and owner as the
-// given one. The owner is a vault or a user, or the two vaults of a share.
+// afterMarkGroup returns the scan position just past the group of the given leaseMark key. A group
+// consists of all marks with the same scope kind and the same owner. The owner is a vault, a user,
+// or the pair of vaults in a share.
 func afterMarkGroup(mark string) string {
 	n := 2 // KIND/VAULT
 	switch firstSegment(mark) {
@@ -354,8 +367,8 @@ func afterMarkGroup(mark string) string {
 	return mark + "\x00"
 }
 
-// sweepMark revokes the leases that the named leaseMark covers. It examines at most `left` leases,
-// and returns how many it examined, but at least 1.
+// sweepMark starts revoking the leases that the named leaseMark covers. It examines at most `left`
+// leases. It returns the number of leases examined, or 1 if that number is zero.
 func (t *tx) sweepMark(name string, left int) int {
 	m := *find[leaseMark](t, name)
 	root := leasesOf(m.Scope)
@@ -439,7 +452,8 @@ func (b *LeaseOutcomes) apply(t *tx) outcome {
 }
 
 func (t *tx) recordLeaseOutcome(l Lease, o *LeaseOutcome) {
-	// when the database user of a never-activated lease is dropped again
+	// `second` is the time of the second drop of the database user. Only a lease that was never
+	// activated needs a second drop.
 	second := l.Deadline + millis(LeaseSecondDropDelay)
 	if o.Dropped && (l.Confirmed || t.time >= second || l.Drops > 0) {
 		t.forgetLease(&l)

@@ -295,7 +295,8 @@ func TestLeasesRevokedTogether(t *testing.T) {
 			opened.Pipeline = "ml/nightly"
 			w.ok(w.Lease(opened))
 			w.ok(c.revoke(w))
-			// The sweep has not reached the leases yet.
+			// The leases can no longer be renewed or activated, even though LeaseSweep has not
+			// processed them yet.
 			w.want(fsm.CodeConflict, w.renew(fmt.Sprint("many", n-1), w.Now()+7_000_000))
 			w.want(fsm.CodeConflict, w.Activate(opened))
 			if c.name != "disabled" {
@@ -320,8 +321,9 @@ func TestLeasesRevokedTogether(t *testing.T) {
 	}
 }
 
-// If a database user cannot be dropped, the leader retries with backoff until the lease becomes
-// irrevocable. The outcomes of other leases do not affect that lease.
+// If a lease's database user cannot be dropped, the leader retries with backoff. After too many
+// failures, the lease becomes irrevocable. The results of dropping other leases' users do not
+// affect that lease.
 func TestIrrevocableLeases(t *testing.T) {
 	w := leaseFixture(t)
 	w.active("a")

@@ -12,9 +12,9 @@ import (
 // every member's build supports. When all members have announced a higher level, the leader raises
 // the cluster's level. Only then are the new commands proposed.
 //
-// Only a tagged release freezes a format. The first change since a release that needs a new level
-// must raise HighestLevel. Set Kind.Since for new commands. Check tx.level before applying a new
-// rule or writing an object in a new format.
+// Formats may change freely until a tagged release includes them. After a release, the first change
+// that needs a new level must raise HighestLevel. Set Kind.Since for new commands. Check tx.level
+// before applying a new rule or writing an object in a new format.
 
 // HighestLevel is the highest feature level that this build supports.
 const HighestLevel = 1

@@ -14,8 +14,8 @@ import (
 	"github.com/hizo/hizo/fsm/snapshot"
 )
 
-// build opens a store as a build that supports feature levels up to the given one. If the store
-// halts, *stopped holds the reason.
+// build opens a store that simulates a build whose highest supported feature level is `highest`. If
+// the store halts, *stopped holds the reason.
 func build(t *testing.T, disk vfs.FS, highest uint32) (s *fsm.Store, stopped *error, err error) {
 	t.Helper()
 	stopped = new(error)
@@ -57,7 +57,8 @@ func code(t *testing.T, s *fsm.Store, log *raft.Log) fsm.Code {
 	return results[0].Code
 }
 
-// One record raises the feature level, once every member has announced support for it.
+// A single LevelRaise command raises the cluster's feature level. It succeeds only after every
+// member has announced support for that level.
 func TestLevelRaise(t *testing.T) {
 	var b fsmtest.Builder
 	s, _, err := build(t, vfs.NewMem(), 2)
@@ -171,8 +172,8 @@ func TestOlderBuildStops(t *testing.T) {
 			defer func() { _ = recover() }()
 			failed = s.Restore(io.NopCloser(stream()))
 		}()
-		// an initialized node must halt, because otherwise the leader would resend the snapshot
-		// forever
+		// A node that already belongs to a cluster must halt instead of returning an error.
+		// Otherwise the leader would resend the snapshot forever.
 		if initialized {
 			failed = *stopped
 		}
@@ -197,8 +198,8 @@ func TestOlderBuildStops(t *testing.T) {
 	}
 }
 
-// A cluster may have started at a feature level that this build does not support. The node halts
-// instead of treating the state as empty.
+// If the cluster was created at a feature level that this build does not support, the node must
+// halt. It must not continue with an empty state.
 func TestOlderBuildStopsAtGenesis(t *testing.T) {
 	var b fsmtest.Builder
 	cmd := b.Genesis()

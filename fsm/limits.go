@@ -7,7 +7,8 @@ import "time"
 const (
 	MaxEntry  = 256 << 10 // size in bytes at which the leader starts a new Raft entry
 	MaxRecord = 1 << 20   // maximum size of one encoded command, in bytes
-	// maximum number of secret references, of audit records and of Command.Reads per command
+	// MaxRefs limits the length of each of three lists in a command: its secret references, its
+	// audit records and Command.Reads.
 	MaxRefs       = 1024
 	MaxName       = 1024    // maximum length of an object name, in bytes
 	MaxRecords    = 4096    // maximum commands per Raft entry
@@ -24,12 +25,12 @@ const (
 	// MaxUses is the maximum number of secrets that one consumer can use. It allows for all
 	// variables of a pipeline, plus 64 secrets named in one request.
 	MaxUses = MaxPipelineVariables + 64
-	// maximum number of clients recorded by name as having received a secret; further clients share
-	// one entry
+	// MaxRecipients is the maximum number of principals that are listed individually as having
+	// received a secret. All further principals are combined into one entry.
 	MaxRecipients = 100
 
-	// maximum data keys per key generation, due to random 96-bit nonces (NIST SP 800-38D section
-	// 8.3)
+	// MaxWraps is the maximum number of data keys that one generation of a key may encrypt. The
+	// limit is needed because the 96-bit nonces are random (NIST SP 800-38D, section 8.3).
 	MaxWraps = 1 << 31
 )
 
@@ -38,9 +39,9 @@ const (
 // numbers, 63 for the ciphertext, 36 for four counters and 2 for the flag and the array header.
 // 5,000 generations take 915,000 of MaxRecord's 1,048,576 bytes.
 //
-// The remaining space is enough for 255 node IDs of 66 bytes in RootKeyRotate.Provers, and for 600
-// more generations of the audit and gossip keys. That reserve is needed because a root key rotation
-// adds generations of those two keys even after MaxKeys is reached.
+// The remaining space holds 255 node IDs of 66 bytes in RootKeyRotate.Provers, plus 600 extra key
+// generations. The extra generations are needed because each root key rotation adds a generation of
+// the audit key and of the gossip key, even after MaxKeys is reached.
 
 // Durations in cluster time. Like the limits above, they must be the same on all nodes.
 const (
@@ -51,14 +52,15 @@ const (
 	MinConsumerTTL    = 10 * time.Second
 	MaxConsumerTTL    = 24 * time.Hour
 	ConsumerRetention = time.Hour // how long a consumer remains listed after its TTL has expired
-	// how long a consumer's latest call is remembered, to reject delayed attempts of earlier calls
+	// consumerCallRetention is how long the time of a consumer's latest call is stored. The stored
+	// time is used to reject older calls that arrive late.
 	consumerCallRetention = 5 * time.Minute
 
 	OneTimeRetention = 24 * time.Hour // how long an expired one-time credential is kept, to recognize retries
 
-	// MaxLifetime is the upper bound of Delivery.Lifetime, the time for which a client declares
-	// that it will use a secret value. It limits how long a client can keep an old value valid
-	// after a rotation.
+	// MaxLifetime is the upper bound of Delivery.Lifetime. With that field, a client declares how
+	// long it will use a secret value, and a rotation keeps the old value valid for that long.
+	// MaxLifetime therefore limits how long a client can delay the revocation of an old value.
 	MaxLifetime = time.Hour
 	// LifetimeMargin is added to Delivery.Lifetime, so that in-flight requests can still use the
 	// old value.
@@ -66,5 +68,6 @@ const (
 )
 
 // RoleSecurityEngineer is the only role that Apply treats specially. At least one enabled user must
-// always have it cluster-wide, and it can be granted in a vault only if the vault is delegated.
+// always have this role cluster-wide. The role can also be granted within one vault, but only if
+// that vault is delegated (see Delegation).
 const RoleSecurityEngineer = "SecurityEngineer"

@@ -26,16 +26,17 @@ type Link struct {
 	MAC     []byte
 
 	Spent LinkUse // operations that have already been used; set by Apply
-	// Revocations is the user's revocation counter when the link was created. It is set by Apply.
-	// The link becomes invalid once the user's counter is incremented.
+	// Revocations is the value that the user's revocation counter had when the link was created.
+	// Incrementing the user's counter invalidates the link. Apply sets this field.
 	Revocations uint64
 	Changed     uint64 // set by Apply
 }
 
 func (o *Link) changed() uint64 { return o.Changed }
 
-// LinkApprove stores a one-time link for break-glass access, once enough key holders have approved
-// the link. It also replaces the stored list of pending approvals with the Approvals field.
+// LinkApprove is the command that stores a one-time link for break-glass access. It is proposed
+// once enough key holders have approved the link. The command also replaces the stored list of
+// pending approvals with its Approvals field.
 type LinkApprove struct {
 	Approvals []AccessApproval
 	MAC       []byte // MAC of the updated Access object, which stores the approvals
@@ -69,9 +70,9 @@ func (l Link) Remaining() LinkUse { return l.Uses &^ l.Spent }
 // Link returns the one-time link with the given code hash, even if the link was used or revoked.
 func (s *Store) Link(hash []byte) (Link, bool) { return read[Link](s, ObjLink(hash)) }
 
-// LinkValid reports whether the given user can use a one-time link. The link must name that user or
-// no user, and the user must be enabled. The user's credentials must not have been revoked since
-// the link was created.
+// LinkValid reports whether the given user can use a one-time link. The link's User field must be
+// that user or empty. The user must be enabled, and the user's credentials must not have been
+// revoked since the link was created.
 func (s *Store) LinkValid(l Link, user string) bool {
 	s.mu.RLock()
 	defer s.mu.RUnlock()

@@ -312,8 +312,8 @@ func (b *MemberVote) apply(t *tx) outcome {
 	})
 }
 
-// hasOtherVoter reports whether any member besides the given one may vote. The node that survived a
-// quorum recovery counts as a voter, even if its NonVoter flag is set.
+// hasOtherVoter reports whether any member other than `id` is a voter. The surviving node of a
+// recovery from quorum loss is treated as a voter, even if its NonVoter flag is set.
 func (t *tx) hasOtherVoter(id string) bool {
 	survivor := ""
 	if r := find[Recovery](t, ObjRecovered); r != nil {

@@ -96,8 +96,8 @@ func TestMemberChanges(t *testing.T) {
 	}
 }
 
-// An offline verifier learns from audit records which nodes may sign checkpoints. So a proposer
-// must not be able to control the text of those records.
+// An offline verifier learns from audit records which nodes may sign checkpoints. So the node that
+// proposes a command must not be able to choose the text of those records.
 func TestSignerLeaves(t *testing.T) {
 	w := emptyFixture(t)
 	detail := func(node string) string {
@@ -128,8 +128,8 @@ func TestSignerLeaves(t *testing.T) {
 		forged.Audits[0].Action, forged.Audits[0].Detail = action, detail("liar")
 		w.want(fsm.CodeInvalid, forged)
 	}
-	// Unaudited commands must not carry audit records. Otherwise a Tick could smuggle in a forged
-	// approval.
+	// Commands of a kind that is never audited must not carry audit records. Otherwise a command
+	// such as Tick could be used to write a forged record of a member's approval.
 	for _, kind := range fsm.Kinds() {
 		if !kind.Unaudited {
 			continue
@@ -240,14 +240,15 @@ func TestShareReleases(t *testing.T) {
 	w.want(fsm.CodeDenied, release(deal, "n1", "n2"))
 }
 
-// lift returns a command that records an unseal by key holders, decided against the current state.
+// lift returns an Unsealed command, which records that key holders have unsealed the node. The
+// command refers to the current version of the Cluster object.
 func (w *fixture) lift(node string) fsm.Command {
 	c, _ := w.s.Cluster()
 	return w.do(&fsm.Unsealed{Node: node, Method: "key-holders", Changed: c.Changed})
 }
 
-// An unapproved or quarantined member can never unseal, and loses the certificate that it presents
-// to clients.
+// An unapproved or quarantined member can never be unsealed. It also loses the TLS certificate that
+// it presents to clients.
 func TestUnauthorizedUnsealing(t *testing.T) {
 	w := threeNodes(t)
 	w.ok(w.joinToken("n7"))
@@ -371,9 +372,9 @@ func TestRootRotation(t *testing.T) {
 	}
 }
 
-// RootKeyRotate carries every key generation in one record. That record must not exceed MaxRecord
-// even in the worst case: the longest names, the largest number of nodes that prove their shares,
-// and newly added generations.
+// A RootKeyRotate command contains every key generation. The encoded command must not exceed
+// MaxRecord even in the worst case. The test uses the longest names and the longest Provers list,
+// and also adds new generations.
 func TestKeysFitOneRotation(t *testing.T) {
 	w := emptyFixture(t)
 	var b fsm.RootKeyRotate
@@ -487,8 +488,8 @@ func TestManyCheckpoints(t *testing.T) {
 	}
 }
 
-// SignerGaps lists a member's removal if the remaining members are not a majority of the last
-// checkpoint's signers. Other membership changes since that checkpoint make no difference.
+// SignerGaps reports the removal of a member if at most half of the last checkpoint's signers
+// remain. Other membership changes since that checkpoint do not affect the result.
 func TestSignerGaps(t *testing.T) {
 	w := newFixture(t)
 	signed := func() {

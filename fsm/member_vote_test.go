@@ -73,8 +73,8 @@ func TestMembershipSettings(t *testing.T) {
 	w.want(fsm.CodeSuperseded, late) // a removal decided under the old settings
 }
 
-// A member's MAC covers the NonVoter flag, so the flag cannot be changed by editing a disk. The
-// flag is included in the MAC only when it is set.
+// A member's MAC covers the NonVoter flag, so an attacker cannot change the flag by editing a
+// node's disk. The MAC input contains the flag only if the flag is true.
 func TestMembershipMACs(t *testing.T) {
 	voter := fsm.Member{ID: "n1", Key: []byte("k"), SealKind: "pkcs11", Approved: true}
 	without := voter

@@ -12,7 +12,7 @@ func (s *Store) Outdated(reads ...Read) (outdated <-chan struct{}, stop func()) 
 	w := make(waiter, 1)
 	s.mu.RLock() // prevents a commit between reading the indexes and registering the waiter
 	defer s.mu.RUnlock()
-	// Watch every object that the lookups touch, not only the requested objects. For example, a
+	// Watch every object that indexOf looks up, not only the requested objects. For example, a
 	// token is revoked by incrementing its principal's revocation counter, which is a separate
 	// object.
 	used := &lookups{finder: s}
@@ -26,8 +26,8 @@ func (s *Store) Outdated(reads ...Read) (outdated <-chan struct{}, stop func()) 
 	return w, func() { s.waiters.remove(w, used.names) }
 }
 
-// WaitOutdated blocks until the Raft index of the last change to r.Object differs from r.Index, or
-// ctx is done.
+// WaitOutdated blocks until the object r.Object changes or ctx is done. The object has changed if
+// Store.Index no longer returns r.Index for it.
 func (s *Store) WaitOutdated(ctx context.Context, r Read) {
 	for ctx.Err() == nil && s.Index(r.Object) == r.Index {
 		outdated, stop := s.Outdated(r)

@@ -21,7 +21,8 @@ type storedKind struct {
 	grant    grantClass // whether the object grants access or sends data away; required
 	readable bool       // the object may be listed in Command.Reads; requires the `indexed` interface
 	uncached bool       // the object is never cached, because it is looked up only once or only scanned
-	// the object is cached on reads but not on writes, because it is rarely read soon after a write
+	// cold means that the object is cached when it is read, but not when it is written. It is set
+	// for objects that are rarely read soon after a write.
 	cold bool
 }
 
@@ -30,9 +31,11 @@ type storedKind struct {
 // they sort numerically, and hashes are hex-encoded. In this package, an object's "name" is its
 // database key.
 //
-// To store a new type, add a line here, choose its grantClass, and say what bounds it (quota.go).
-// Besides these objects, the database contains the audit log (internal/auditlog), the position of
-// the last applied Raft entry, and some counters (store.go).
+// To store a new type, add a line here and choose its grantClass. Also specify what limits the
+// number of such objects (see quota.go).
+//
+// The database also contains data that is not in this table: the audit log (internal/auditlog), the
+// position of the last applied Raft entry, and some counters (store.go).
 var stored = map[string]storedKind{
 	"cluster": {object: &Cluster{}, grant: noGrant, readable: true},
 	"level":   {object: &level{}, grant: noGrant},
@@ -59,10 +62,10 @@ var stored = map[string]storedKind{
 	"token":      {object: &storedToken{}, grant: noGrant, readable: true},     // HASH
 	"secretid":   {object: &SecretID{}, grant: grantOfCreator, readable: true}, // HASH
 	"enrolment":  {object: &Enrollment{}, grant: noGrant, readable: true},      // HASH
-	// HASH of the certificate's public key
+	// The rest of the database key is the hash of the certificate's public key.
 	"certificate": {object: &Certificate{}, grant: grantOfCreator, readable: true},
 	"access":      {object: &Access{}, grant: noGrant, readable: true},
-	// the database key of the credential that the Origin describes
+	// The rest of the database key is the full key of the credential that the Origin describes.
 	"origin":   {object: &Origin{}, grant: noGrant},
 	"authors":  {object: &authorList{}, grant: noGrant, uncached: true},    // the database key of the grant
 	"policy":   {object: &Policy{}, grant: grantOfCreator, readable: true}, // NAME
@@ -174,14 +177,15 @@ func decodeObject(name string, data []byte) (object, error) {
 // marker is an empty object, used for index entries whose key holds all the information.
 type marker struct{}
 
-// changeMark holds the Raft index of the last change to any object of one type, such as any policy.
-// By listing the changeMark in Command.Reads, a command detects concurrent changes to all objects
-// of that type.
+// changeMark is a version stamp for a whole group of objects, such as all policies. It holds the
+// Raft index of the last change to any object in the group. A command that lists the changeMark in
+// Command.Reads is rejected if any of those objects changes concurrently.
 type changeMark struct{ Changed uint64 }
 
 func (o *changeMark) changed() uint64 { return o.Changed }
 
-// touchMark sets the changeMark with the given database key to the current Raft index.
+// touchMark records that a group of objects has changed. It stores the current Raft index in the
+// group's changeMark, whose database key is `name`.
 func (t *tx) touchMark(name string) {
 	t.notable = true
 	t.put(name, &changeMark{Changed: t.index})

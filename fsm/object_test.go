@@ -5,8 +5,8 @@ import (
 	"testing"
 )
 
-// Apply compares the Raft index of every object in a read set, so each readable type must implement
-// indexed.
+// Apply checks each object in Command.Reads by comparing the Raft index of its last change. So each
+// type that may be listed there (storedKind.readable) must implement the `indexed` interface.
 func TestReadableObjectsAreIndexed(t *testing.T) {
 	for name, kind := range stored {
 		if _, ok := kind.object.(indexed); kind.readable && !ok {
@@ -15,7 +15,8 @@ func TestReadableObjectsAreIndexed(t *testing.T) {
 	}
 }
 
-// Disabling a user lists the user's grants by this classification, so a new type needs a decision.
+// Every stored type must have a grantClass. When a user is disabled, Hizo uses these classes to
+// list the objects through which that user has granted access.
 func TestEveryStoredTypeIsClassified(t *testing.T) {
 	for name, kind := range stored {
 		_, hasMAC := kind.object.(MACed)

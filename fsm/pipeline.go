@@ -6,25 +6,29 @@ import (
 	"strings"
 )
 
-// Pipeline defines which workloads can run a job, and which variables each run receives. A workload
-// that is listed in Identities gets access to the secrets that the Variables field refers to. One
-// MAC covers the whole pipeline, so every change replaces the whole object.
+// Pipeline describes a job, such as a CI job: which workloads can run it, and which variables each
+// run receives. A workload that is listed in Identities gets access to the secrets that the
+// Variables field refers to. One MAC covers the whole pipeline, so every change replaces the whole
+// object.
 type Pipeline struct {
 	Vault, Name string
-	// sorted principals such as "workload/ml/x"; a workload can run only one pipeline, in its own vault
+	// Identities lists, in sorted order, the workloads that can run the pipeline, such as
+	// "workload/ml/x". A workload can run only one pipeline, which must be in the workload's own
+	// vault.
 	Identities []string
 	Variables  []PipelineVariable // sorted by name
 	Keys       []PipelineKey      // oldest first; new variables are encrypted to the newest key
-	// Offline is how many seconds a machine may cache the variables' values, so that it can start
-	// runs while the cluster is down. Zero disables caching.
+	// Offline is how many seconds a client machine may cache the variables' values, so that it can
+	// start the pipeline's jobs while the cluster is down. Zero disables caching.
 	Offline uint32
 	Created int64
 	MAC     []byte
 	Changed uint64
 }
 
-// PipelineVariable is one variable that a pipeline's runs receive. If Reference and Encrypted are
-// both empty, the job supplies an encrypted variable from its own configuration.
+// PipelineVariable is one variable that a pipeline's jobs receive. Its value comes from Reference
+// or Encrypted. If both fields are empty, the job itself supplies the encrypted value, from its own
+// configuration.
 type PipelineVariable struct {
 	Name      string
 	Reference string // a secret reference (hizo://VAULT/PATH#FIELD), or a reference to a lease role
@@ -65,9 +69,11 @@ type EncryptedVariableRevocation struct {
 	Changed         uint64
 }
 
-// Injection is the command that reads the variables for one run of a pipeline. It returns the
-// ciphertexts of the secrets in Refs, and audits the decryption of EncryptedVariables.
-// Command.Audits must have one element for each reference, followed by one for each encrypted
+// Injection is the command that reads the variables for one job of a pipeline. It returns the
+// ciphertexts of the secrets in Refs. It also writes audit records for the decryption of the
+// variables in EncryptedVariables.
+//
+// Command.Audits must have one element for each element of Refs, followed by one for each encrypted
 // variable. The total must not exceed MaxRefs.
 type Injection struct {
 	Vault, Pipeline    string
@@ -284,8 +290,8 @@ func (b *PipelineDelete) apply(t *tx) outcome {
 	return done()
 }
 
-// apply revokes an encrypted variable permanently. To keep using the value, its owner must encrypt
-// it again.
+// apply revokes an encrypted variable permanently. To keep using the variable's value, its owner
+// must encrypt the value again as a new variable.
 func (b *EncryptedVariableRevocation) apply(t *tx) outcome {
 	if !isHash(b.ID) || b.Expires < 0 || b.By == "" {
 		return reject(CodeInvalid)
@@ -313,11 +319,12 @@ func (b *EncryptedVariableRevocation) apply(t *tx) outcome {
 	return done()
 }
 
-// apply returns all variables of the pipeline run, or none if any of them is unavailable.
+// apply returns all the requested pipeline variables. If any variable is unavailable, it returns
+// none.
 func (b *Injection) apply(t *tx) outcome { return b.inject(t, len(t.cmd.Audits)) }
 
-// inject reads the values for one run of the pipeline. The `audits` argument is the number of audit
-// records supplied for these values, and must equal the number of values.
+// inject reads the values for one job of the pipeline. The `audits` argument is the number of audit
+// records that the command supplies for these values. It must equal the number of values.
 func (b *Injection) inject(t *tx, audits int) outcome {
 	n := len(b.Refs) + len(b.EncryptedVariables)
 	if n == 0 || n > MaxRefs || audits != n {
@@ -394,8 +401,9 @@ func (s *Store) PipelineUsers(vault, pipeline string) []PipelineUser {
 	return list[PipelineUser](s, ObjPipelineUser(vault, pipeline, ""))
 }
 
-// PipelinesRunBy returns the sorted names, VAULT/NAME, of the pipelines that a user or group is
-// allowed to run. The result comes from an index without a MAC, so it must not authorize anything.
+// PipelinesRunBy returns the sorted names, as VAULT/NAME, of the pipelines that a user or group is
+// allowed to run. Do not use the result for authorization, because it comes from an index that has
+// no MAC.
 func (s *Store) PipelinesRunBy(principal string) []string {
 	return s.suffixes(prefixMayRun + principal + "\x00")
 }

@@ -10,9 +10,9 @@ import (
 	"github.com/hizo/hizo/fsm/fsmtest"
 )
 
-// All nodes lose power at once. A restarted node learns from its peers how much of its log is
-// committed, and it needs their keys to talk to them. So the members' keys must be in the state on
-// disk, not only in the log.
+// The test simulates all nodes losing power at once. A restarted node cannot replay its Raft log
+// until its peers tell it which entries are committed. To talk to its peers, it needs their public
+// keys. So the members' keys must already be in the state database on disk, not only in the log.
 func TestMembershipSurvivesPowerLossWithoutTheLog(t *testing.T) {
 	disk := vfs.NewCrashableMem()
 	s, err := fsm.Open(fsm.Options{Dir: "state", FS: disk})
@@ -40,8 +40,8 @@ func TestMembershipSurvivesPowerLossWithoutTheLog(t *testing.T) {
 	}
 }
 
-// A failed flush halts the node. Retrying would be unsafe: the entries exist only in memory, and
-// the retry could report success without writing them.
+// A failed Pebble flush must halt the node. Retrying the flush would be unsafe, because the retry
+// could report success without writing the data, which exists only in memory.
 func TestFailedFlushHalts(t *testing.T) {
 	met, first := 0, ""
 	for n := 1; ; n++ {

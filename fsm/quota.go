@@ -5,15 +5,16 @@ import (
 	"strings"
 )
 
-// A delegated vault may store Delegation.Quota percent of each Limit. No command contains code for
-// this. Apply derives each vault's usage from the staged writes, with the `charges` table, and
-// rejects a command that makes a usage grow beyond the quota. A command that frees something or
-// changes nothing therefore succeeds even if the quota was lowered below the usage.
+// A delegated vault (see Delegation) may use Delegation.Quota percent of each Limit. The quota is
+// enforced centrally, not in the individual commands. Apply computes each vault's usage from the
+// command's staged writes and the `charges` table. It rejects a command that increases a usage
+// beyond the quota. A command that does not increase usage succeeds even if the vault is already
+// over its quota.
 //
-// Usage is counted for all vaults, so it is already correct when a vault is delegated.
+// Usage is tracked for all vaults, so it is already correct when a vault becomes delegated.
 
-// Limit is a stored quantity of which each delegated vault gets a part. The numbers are part of the
-// storage format.
+// Limit identifies a kind of stored resource that is subject to per-vault quotas, such as secret
+// bytes or workloads. Its numeric values are part of the storage format.
 type Limit uint8
 
 // Limits that a quota applies to.
@@ -76,22 +77,24 @@ func (s *Store) Usage(vault string) Usage {
 	return u
 }
 
-// charge is what one stored object adds to a vault's usage. An empty vault means that it adds
-// nothing.
+// charge is the amount that one stored object adds to a vault's usage of a Limit. If the vault
+// field is empty, the object is not charged to any vault.
 type charge struct {
 	vault  string
 	limit  Limit
 	amount int64
 }
 
-// minSecretBytes is the least that a version or a secret's metadata counts for.
+// minSecretBytes is the minimum number of bytes charged to a quota for one secret version, or for
+// one secret's metadata.
 const minSecretBytes = 1 << 10
 
-// charges returns the charge of an object, for each kind in the `stored` table that counts against
-// a quota. The `name` argument is the object's database key without the kind. What a job uses
-// counts against the job's vault, even if the secret or lease role is shared by another vault.
+// charges holds a function for each kind of object in the `stored` table that is subject to a
+// quota. The function returns how much quota one object uses. Its `name` argument is the object's
+// database key without the kind. An object that belongs to a job is charged to the job's vault,
+// even if the job uses a secret or lease role that another vault has shared.
 //
-// TestEveryStoredKindIsBounded states what bounds the other kinds.
+// TestEveryStoredKindIsBounded documents what limits the other kinds of objects.
 var charges = map[string]func(name string, o object) charge{
 	"version": func(name string, o object) charge {
 		c := charge{firstSegment(name), LimitSecretBytes, minSecretBytes}
@@ -142,7 +145,8 @@ var charges = map[string]func(name string, o object) charge{
 	"leaserole":    chargeOne(LimitLeaseRoles),
 }
 
-// chargeOne counts each object once, against the vault with which its name begins.
+// chargeOne returns a function that charges each object one unit of the limit l. The first segment
+// of the object's name is the vault that is charged.
 func chargeOne(l Limit) func(string, object) charge {
 	return func(name string, _ object) charge { return charge{firstSegment(name), l, 1} }
 }
@@ -152,8 +156,9 @@ func firstSegment(s string) string {
 	return segment
 }
 
-// stageUsage stages the changes of Usage objects that follow from the other staged writes. Further
-// calls do nothing until these writes are accepted or discarded.
+// stageUsage updates the vaults' Usage objects to reflect the current command's staged writes. The
+// updates are staged too. Further calls do nothing until the staged writes are accepted or
+// discarded.
 func (t *tx) stageUsage() {
 	if t.usageStaged || len(t.staged) == 0 {
 		return
@@ -202,9 +207,10 @@ func (t *tx) acceptedUsage(name string) Usage {
 	return Usage{}
 }
 
-// checkQuota returns the quota that the current command's writes exceed, or nil. Commands of nodes
-// are counted but never rejected, so that a rotation can always store its new value. Package
-// cluster/rotate limits how far rotations exceed the quota.
+// checkQuota returns the quota that the current command's writes exceed, or nil if there is none.
+// Commands whose principal is a node add to the usage but are never rejected, so that a secret
+// rotation can always store its new value. Package cluster/rotate limits how far rotations can
+// exceed the quota.
 func (t *tx) checkQuota() *QuotaExceeded {
 	if strings.HasPrefix(t.cmd.Principal, "node/") {
 		return nil
@@ -227,13 +233,15 @@ func (t *tx) checkQuota() *QuotaExceeded {
 	return nil
 }
 
-// isAtQuota reports whether a vault had used all its quota of a limit before the current command.
+// isAtQuota reports whether the vault had already reached its quota for the limit l before the
+// current command.
 func (t *tx) isAtQuota(vault string, l Limit) bool {
 	d := find[Delegation](t, ObjDelegation(vault))
 	return d != nil && t.acceptedUsage(prefixUsage + vault).Used[l] >= l.Max(d.Quota)
 }
 
-// checkUsage checks that the stored usage of each vault is the sum of its charges.
+// checkUsage checks that the stored Usage of each vault equals the total that the `charges` table
+// computes for the vault's objects.
 func (v *verifier) checkUsage() {
 	rest := map[string]Usage{} // the charges minus the stored usage
 	for key, o := range v.objects {

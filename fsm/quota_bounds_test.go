@@ -19,8 +19,8 @@ func (s *Store) AddUsage(index uint64, vault string, l Limit, n int64) {
 	t.commit()
 }
 
-// One team must not be able to fill the disk, so a new stored kind needs an entry in `charges`, or
-// a reason here.
+// One team must not be able to fill the disk. So each kind of stored object must either be subject
+// to a quota (in the `charges` table), or be listed in this test with the reason why it is bounded.
 func TestEveryStoredKindIsBounded(t *testing.T) {
 	bounds := map[string]string{
 		"only nodes, key holders and cluster-wide roles create it": `cluster level voters clock recovered backup

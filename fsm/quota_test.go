@@ -32,8 +32,9 @@ func (w *fixture) quotaConsumer(principal, id, vault string) fsm.Command {
 	})
 }
 
-// Each way to grow stops exactly at the quota, and only in that vault. Removing still works above
-// the quota. The vault is delegated after it has objects.
+// For each kind of object, a vault can create objects exactly up to its quota, and other vaults are
+// not affected. Deleting objects still works above the quota. The test sets the quota (by
+// delegating the vault) after the vault already has objects.
 func TestQuotaOfEachStoredKind(t *testing.T) {
 	type step func(w *fixture, vault, name string) fsm.Command
 	body := func(f func(vault, name string) fsm.Body) step {
@@ -181,7 +182,8 @@ func TestRotationIgnoresTheQuota(t *testing.T) {
 	}
 }
 
-// The consumers of crashed jobs must not keep new jobs of the vault out.
+// Consumers that crashed jobs left registered must not use up the vault's quota. They are deleted
+// to make room for the consumers of new jobs.
 func TestStaleConsumersMakeRoomInTheQuota(t *testing.T) {
 	w := newQuotaFixture(t)
 	w.ok(w.do(&fsm.Delegation{Vault: "a", Quota: 1}), w.do(&fsm.WorkloadPut{Workload: fsm.Workload{Name: "a/x"}}))
@@ -209,8 +211,9 @@ func TestEachVaultHasItsOwnLeaseQueue(t *testing.T) {
 	}
 }
 
-// However often one vault revokes, and however many marks it has, the leases of another vault are
-// queued within a few sweeps.
+// One vault must not be able to delay the revocation of another vault's leases. Those leases are
+// queued within a few LeaseSweep commands, regardless of how many bulk revocations (leaseMarks) the
+// first vault creates.
 func TestOneVaultCannotStarveTheSweep(t *testing.T) {
 	w := newQuotaFixture(t)
 	open := func(vault string, i int, expires int64) fsm.Lease {

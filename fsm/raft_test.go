@@ -139,7 +139,7 @@ func TestUnderRaft(t *testing.T) {
 }
 
 // Readers run while entries are applied, snapshots are taken and the state is replaced. Each read
-// must be consistent as of one entry. The race detector checks the rest.
+// must see the state as of a single Raft entry. The race detector checks for data races.
 func TestReadersDuringSwap(t *testing.T) {
 	w := newFixture(t)
 	snaps, err := w.s.OpenSnapshots(snapshot.Options{Dir: "snapshots"})
@@ -222,7 +222,8 @@ func TestReadersDuringSwap(t *testing.T) {
 	readers.Wait()
 }
 
-// Persist writes the same stream to any other implementation of raft.SnapshotSink.
+// Persist writes the same snapshot stream if the sink is not a *snapshot.Sink, but some other
+// implementation of raft.SnapshotSink.
 func TestPersistToForeignSink(t *testing.T) {
 	from := newReplica(t)
 	historyOf(from, 20)

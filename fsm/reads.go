@@ -10,8 +10,9 @@ import "context"
 // command if the object has changed since.
 //
 // To get an object's Raft index, use its Changed field, or call Store.Index before reading the
-// object. Calling Store.Index afterward could return a newer index, which would let a command based
-// on stale data succeed. An index that is too old only causes a retry.
+// object. Do not call Store.Index after reading the object. The index could then be newer than the
+// data, and a command based on stale data would succeed. An index that is older than the data only
+// causes a retry.
 
 // Position returns the position of the last applied entry.
 func (s *Store) Position() Position {
@@ -48,9 +49,9 @@ func indexOf(f finder, name string) uint64 {
 // request handlers should prefer Outdated.
 func (s *Store) Changed() <-chan struct{} { return s.changed.wait() }
 
-// Notable is like Store.Changed, but is meant for background tasks, which should not wake for every
-// request. Raft entries that contain only frequent commands (Kind.Routine) close the returned
-// channel at most once per second of cluster time.
+// Notable is like Store.Changed, but its channel is closed less often. It is meant for background
+// tasks, which should not wake for every request. A Raft entry that contains only frequent commands
+// (Kind.Routine) closes the channel at most once per second of cluster time.
 func (s *Store) Notable() <-chan struct{} { return s.notable.wait() }
 
 // Emitted is like Notable, but its channel is also closed by every entry that emits events.
@@ -64,8 +65,9 @@ func (s *Store) wake() {
 }
 
 // WaitApplied blocks until the Raft entry with the given index is applied. The index should come
-// from Result.Index. The store never sees Raft's internal entries, so waiting for one would block
-// until the next command is applied. The only possible error is context.Cause(ctx).
+// from Result.Index. Do not pass the index of one of Raft's internal entries: the store never sees
+// those, so the call would block until a later command is applied. The only possible error is
+// context.Cause(ctx).
 func (s *Store) WaitApplied(ctx context.Context, index uint64) error {
 	for {
 		changed := s.Changed()

@@ -21,19 +21,21 @@ import (
 // Recipients exists only for secrets that have had a rotation configured, or were read with an
 // expiry.
 
-// Delivery reads secret values as Injection does, and also records the caller as a recipient of
-// those values.
+// Delivery is a command that reads secret values, like Injection. It also records that the caller
+// has received those values (see Recipient).
 type Delivery struct {
 	Injection Injection
-	// Lifetime is how long the caller will use the values, in ms from Result.Time. It is at most
-	// MaxLifetime, and 0 means unknown. If Lifetime is set, references must not name a specific
-	// version, because repeated reads of an old version could keep it valid forever.
+	// Lifetime is how long the caller will use the values, in ms from Result.Time. A rotation keeps
+	// the values valid for that long. Lifetime is at most MaxLifetime, and 0 means unknown. If it
+	// is set, the references must not name a specific version. Otherwise a caller could keep an old
+	// version valid forever by reading it repeatedly.
 	Lifetime int64
-	// Consumer is true if the caller also registers as a consumer, which reports the versions that
-	// it uses. In that case, only reads of a specific version add the caller to the list of
-	// recipients.
+	// Consumer is true if the caller also registers as a consumer, which reports the secret
+	// versions that it uses. The caller is then recorded as a recipient only for references that
+	// name a specific version.
 	Consumer bool
-	// Requester is stored with the recipient if Lifetime is set; see AccessReview.
+	// Requester describes the request, so that its access can be checked again later (see
+	// AccessReview). It is stored with the Recipient only if Lifetime is set.
 	Requester *Requester
 }
 
@@ -85,8 +87,9 @@ func (r *Recipients) addRead(read Recipient) *Recipient {
 	return l.merge(read, MaxRecipients)
 }
 
-// merge adds reads to their principal's entry, and returns the entry. It uses an overflow entry
-// instead of adding one to a list that has `limit` entries.
+// merge adds the read statistics in `reads` to the entry of the same principal, and returns that
+// entry. If the principal has no entry and the list already has `limit` entries, merge uses an
+// overflow entry instead.
 func (l *RecipientList) merge(reads Recipient, limit int) *Recipient {
 	same := func(e Recipient) bool {
 		return e.Principal == reads.Principal && e.SharedWith == reads.SharedWith && (e.Until == 0) == (reads.Until == 0)
@@ -108,11 +111,13 @@ func (l *RecipientList) merge(reads Recipient, limit int) *Recipient {
 	return e
 }
 
-// maxUntrackedRecipients replaces MaxRecipients for a secret without a rotation. No quota counts
-// recipients, so long lists must be as few as rotations.
+// maxUntrackedRecipients is the limit on a secret's list of recipients if the secret has no
+// rotation configured. It is much lower than MaxRecipients, because these lists are not subject to
+// a quota. This way, the number of long lists is bounded by the number of rotations.
 const maxUntrackedRecipients = 4
 
-// putRecipients stores the recipients of a secret that may have no rotation.
+// putRecipients stores the recipients of a secret. If the secret has no rotation configured, it
+// first shortens the lists to maxUntrackedRecipients.
 func (t *tx) putRecipients(vault, path string, r *Recipients) {
 	if !t.tracksRecipients(vault, path) {
 		for _, l := range []*RecipientList{&r.Current, &r.Old} {
@@ -126,16 +131,17 @@ func (t *tx) putRecipients(vault, path string, r *Recipients) {
 	t.put(objRecipients(vault, path), r)
 }
 
-// addStale records a consumer as a recipient if the consumer's registration has expired. The
-// consumer never deregistered, so its process may still be using the secret.
+// addStale records a consumer as a recipient if the consumer's heartbeat has timed out. Such a
+// consumer never unregistered, so its process may still be using the secret.
 func (r *Recipients) addStale(c Consumer, now int64) {
 	if c.Expires <= now && c.Version != 0 {
 		r.add(c.Principal, c.Version, c.Since)
 	}
 }
 
-// promisedUntil returns the cluster time until which the secret's old value must stay valid after
-// the attempt in progress. It returns 0 if no recipient of the old value declared an expiry.
+// promisedUntil returns the cluster time until which the current rotation attempt must keep the
+// secret's old value valid. That time follows from the expiries that the value's recipients
+// declared. It is 0 if no recipient declared an expiry.
 func (r *Recipients) promisedUntil(rotation *Rotation) (until int64) {
 	if rotation.OneValue {
 		return 0 // the old value has already stopped working
@@ -143,8 +149,8 @@ func (r *Recipients) promisedUntil(rotation *Rotation) (until int64) {
 	a := &rotation.Attempt
 	for _, e := range r.Old.Entries {
 		if e.Until != 0 {
-			// Cap the expiry at MaxLifetime after the new version became current. Only a wrong
-			// cluster time can have produced a later expiry.
+			// Cap the recipient's expiry at MaxLifetime after the new version became current. A
+			// later expiry is possible only if cluster time was wrong when it was recorded.
 			until = max(until, min(e.Until, a.Promoted+millis(MaxLifetime))+millis(LifetimeMargin))
 		}
 	}
@@ -194,8 +200,9 @@ func (b *Delivery) deliver(t *tx, audits int) outcome {
 	}
 	noted := map[Ref]bool{} // references to several fields of one secret version count as one read
 	for i, ref := range b.Injection.Refs {
-		// Always record a read that declares an expiry. Even if the secret has no rotation yet, one
-		// may be configured before the expiry.
+		// Skip a read without a declared expiry if the secret has no rotation, or if the caller
+		// reports its version as a consumer. Always record a read that declares an expiry, because
+		// a rotation may be configured before that expiry.
 		if until == 0 && (b.Consumer && !pinned(ref) || !t.tracksRecipients(ref.Vault, ref.Path)) {
 			continue
 		}
@@ -217,8 +224,8 @@ func (b *Delivery) deliver(t *tx, audits int) outcome {
 
 func timeText(ms int64) string { return time.UnixMilli(ms).UTC().Format(time.RFC3339) }
 
-// tracksRecipients reports whether the recipients of a secret are recorded even if they declare no
-// expiry. That is the case if the secret has a rotation.
+// tracksRecipients reports whether all recipients of a secret are recorded, including those that
+// declare no expiry. That is the case if the secret has a rotation configured.
 func (t *tx) tracksRecipients(vault, path string) bool {
 	return t.lookup(ObjRotation(vault, path)) != nil
 }
@@ -267,9 +274,9 @@ func (t *tx) keepAsRecipient(c *consumer) {
 // name.
 const namedRecipients = 3
 
-// checkRecipients reports whether a rotated secret's old value can be retired, which is the case
-// once all expiries declared by its recipients have passed. The string result is the `why` text,
-// followed by the principals that may still be using the value.
+// checkRecipients reports whether a rotated secret's old value can be retired. The value can be
+// retired once every expiry that its recipients declared has passed. The string result is `why`,
+// followed by a list of the principals that may still be using the value.
 func (t *tx) checkRecipients(r *Rotation, why string) (string, bool) {
 	given := t.recipients(r.Vault, r.Path)
 	until := given.promisedUntil(r)

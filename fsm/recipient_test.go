@@ -33,7 +33,8 @@ func (w *rotated) deliver(principal string, d fsm.Delivery, refs ...fsm.Ref) fsm
 	return c
 }
 
-// finish completes a promoted rotation attempt, and returns its detail from the rotation history.
+// finish completes a rotation attempt whose new version is already current. It returns the Detail
+// text of the attempt's record in the rotation history.
 func (w *rotated) finish() string {
 	w.t.Helper()
 	w.ok(w.advance(4, 5), w.advance(5, 7))
@@ -127,7 +128,8 @@ func TestRecipientsKeepTheirEndDates(t *testing.T) {
 	}
 }
 
-// No quota counts recipients, so only a secret with a rotation has a long list.
+// Lists of recipients are not subject to a quota, so only a secret with a rotation may have a long
+// list. Deleting the rotation must shorten the list.
 func TestDeletingARotationShortensTheRecipients(t *testing.T) {
 	w := newListed(t)
 	w.schedule()
@@ -145,7 +147,8 @@ func TestDeletingARotationShortensTheRecipients(t *testing.T) {
 	}
 }
 
-// A requester is stored once, counts against the reader's vault, expires, and never fails a read.
+// Identical Requester objects are stored only once. They count against the quota of the reader's
+// vault, and they expire. A full quota must never make a read fail.
 func TestRequestersAreBounded(t *testing.T) {
 	w := &rotated{newQuotaFixture(t)}
 	w.ok(w.Put("ml", "other", 1), w.do(&fsm.Delegation{Vault: "a", Quota: 1}),

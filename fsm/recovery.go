@@ -15,7 +15,8 @@ import (
 
 // ActionRecover is the action in the audit record of a recovery from quorum loss. The record names
 // the nodes that sign later checkpoints. An offline verifier accepts the record only if a user
-// marks it as trusted. To prevent forgery, only Apply can write the record.
+// explicitly marks it as trusted. To prevent forgery, Apply generates the record itself, and
+// commands cannot supply it.
 const ActionRecover = "recover"
 
 // Recovered is the command that records a recovery from quorum loss. A second command with the same
@@ -28,8 +29,8 @@ type Recovered struct {
 	At        int64  // time of the recovery by the surviving node's clock, in ms
 	LastIndex uint64 // index of the surviving node's last log entry
 	LastTerm  uint64
-	// Survivors lists the other surviving nodes. The recovery has verified that the node in the
-	// `Node` field has all of their log entries.
+	// Survivors lists the surviving nodes other than the one in the `Node` field. The recovery has
+	// verified that none of them has log entries that `Node` lacks.
 	Survivors []string
 	Abandoned []string // lost nodes, which the leader then removes from the cluster
 }
@@ -37,8 +38,8 @@ type Recovered struct {
 // ObjRecovered is the database key of the Recovery object.
 const ObjRecovered = "recovered"
 
-// objAbandoned returns the database key of the `Abandoned` record for a node's public key. The
-// cluster uses the record to reject the node if it returns with its old disk.
+// objAbandoned returns the database key of the Abandoned object for the node with the given public
+// key. The cluster uses that object to reject the node if the node returns with its old disk.
 func objAbandoned(key []byte) string {
 	sum := sha256.Sum256(key)
 	return "givenup/" + hex.EncodeToString(sum[:])
@@ -51,7 +52,7 @@ type Recovery struct {
 	Changed   uint64
 }
 
-// Abandoned records that a node was left out of the cluster during a recovery from quorum loss.
+// Abandoned records that a node was excluded from the cluster during a recovery from quorum loss.
 type Abandoned struct {
 	Node    string
 	By      string // ID of the node that survived the recovery

@@ -7,8 +7,9 @@ import (
 	"github.com/hizo/hizo/fsm/fsmtest"
 )
 
-// A recovery is recorded once, even while the cluster is sealed, and Apply writes its audit record.
-// The state recognizes the nodes that the recovery dropped by their keys, until they rejoin.
+// A recovery is recorded only once, and can be recorded while the cluster is sealed. Apply
+// generates its audit record. The state remembers the public keys of the nodes that the recovery
+// excluded, until those nodes rejoin.
 func TestRecovered(t *testing.T) {
 	w := newFixture(t)
 	join := func(node string) {

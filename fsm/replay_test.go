@@ -73,8 +73,8 @@ func (r *replica) crash(rng *rand.Rand, unsynced int) {
 		UnsyncedDataPercent: unsynced, RNG: rng,
 	})
 	r.open()
-	// close the old store to free its memory; this affects only the file system from before the
-	// crash
+	// Close the old store to free its memory. Closing writes only to the pre-crash file system, not
+	// to the clone.
 	old.Close()
 }
 
@@ -212,8 +212,9 @@ func TestCrashedReplicaEqualsOther(t *testing.T) {
 	t.Logf("outcomes %v, %d leaves", outcomes, steady.store.AuditSize())
 }
 
-// Within a few seeds, every kind of command must succeed at least once, and every result code must
-// occur. A case that needs more seeds is too rare for random testing to cover.
+// The random command generator must cover everything within a few seeds: every kind of command must
+// succeed at least once, and every result code must occur. A case that needs more seeds is too rare
+// for random testing to be useful.
 func TestRandomReachesEverything_Slow(t *testing.T) {
 	outcomes, kinds := map[fsm.Code]int{}, map[uint16]int{}
 	missing := func() (list []string) {
@@ -223,7 +224,8 @@ func TestRandomReachesEverything_Slow(t *testing.T) {
 			}
 		}
 		for code := fsm.CodeOK; code <= fsm.CodeDenied; code++ {
-			// Exhausting a key takes 2^31 puts.
+			// Do not require CodeKeyExhausted or CodeLimit. For example, exhausting a key would
+			// take 2^31 puts.
 			if outcomes[code] == 0 && code != fsm.CodeKeyExhausted && code != fsm.CodeLimit {
 				list = append(list, fmt.Sprintf("code %d", code))
 			}

@@ -19,8 +19,8 @@ type request struct {
 	Version     uint32
 	Index       uint64
 	Time        int64
-	// Token identifies what the last attempt created: the hash of a token for Login and Enroll, or
-	// the ID of a lease for LeaseCreate.
+	// Token identifies the object that the request created when it was last applied. It is the hash
+	// of a token for Login and Enroll, and the ID of a lease for LeaseCreate.
 	Token     []byte
 	ClientKey []byte // Login.ClientKey; set for logins only
 	Attempt   uint64 // value of Command.Attempt in the most recently applied attempt
@@ -29,8 +29,8 @@ type request struct {
 // deduplicates reports whether the current command's result is stored for retries.
 func (t *tx) deduplicates() bool { return !t.kind.NoDedup && t.cmd.Request != [16]byte{} }
 
-// isFinal reports whether a retry of the request must get the same result code. A code that is not
-// final means that the command changed nothing, and that a retry may succeed.
+// isFinal reports whether a result code is final, which means that a retry of the request must get
+// the same code. With any other code, the command changed nothing, and a retry may succeed.
 func isFinal(c Code) bool {
 	switch c {
 	case CodeOK, CodeNotFound, CodeExists, CodeConflict, CodeDeleted, CodeDestroyed, CodeUsed,
@@ -46,17 +46,18 @@ func requestTime(id [16]byte) (ms int64, ok bool) {
 	return ms, id[6]>>4 == 7 && id[8]>>6 == 2
 }
 
-// replayResult returns the stored result if the current command is a retry. Code 0 means that the
-// command must be applied: either it is new, or it is a retry with Kind.NoReplay set. For a
-// NoReplay retry, the stored result is saved in t.firstAttempt.
+// replayResult returns the stored result if the current command is a retry. An outcome with code 0
+// means that the caller must apply the command. That is the case for a new request, and for a retry
+// of a command with Kind.NoReplay set. For such a retry, replayResult saves the stored result in
+// t.firstAttempt.
 func (t *tx) replayResult() outcome {
 	cmd := &t.cmd
 	ms, ok := requestTime(cmd.Request)
 	if !ok || ms > t.time+millis(RequestRetention) {
 		return reject(CodeInvalid) // the result for an ID dated in the future would be retained for too long
 	}
-	// Reject request IDs that are too old, except for ClockCorrect. That command runs when cluster
-	// time is far ahead of real time, so even its new request ID looks too old.
+	// Reject a request ID that is too old. ClockCorrect is exempt: it runs when cluster time is far
+	// ahead of real time, so even a fresh request ID would look too old.
 	if _, correct := cmd.Body.(*ClockCorrect); !correct && ms < t.oldestRequestTime() {
 		return reject(CodeRequestExpired)
 	}
@@ -68,8 +69,8 @@ func (t *tx) replayResult() outcome {
 		return reject(CodeRequestReused)
 	}
 	if known.Code == CodeOK && t.kind.NoReplay {
-		// Reject an attempt that arrives after a newer one was applied. The client may already be
-		// using the newer attempt's result.
+		// Reject a delayed copy of the request if a later retry has already been applied. The
+		// client may already be using the result of that retry.
 		if cmd.Attempt < known.Attempt {
 			return reject(CodeRequestReused)
 		}
@@ -118,8 +119,9 @@ func objRequest(id [16]byte, principal string) string {
 }
 
 // RequestResult is the stored result of an earlier request. A node can respond to a retry with this
-// result, without proposing the command again. A missing result does not prove that the request is
-// new, because the first attempt may not be applied yet. In that case, Apply detects the duplicate.
+// result, without proposing the command again. If there is no stored result, the request may still
+// be a retry, because the original may not be applied yet. In that case, Apply detects the
+// duplicate.
 type RequestResult struct {
 	Fingerprint []byte
 	Code        Code

@@ -7,12 +7,14 @@ import (
 	"github.com/hizo/hizo/fsm/internal/db"
 )
 
-// reserveRoles are the roles of administrators, who may use the disk reserve.
+// reserveRoles are the administrator roles. Their holders may use the disk reserve, the space that
+// is kept free for when the disks are nearly full.
 var reserveRoles = []string{RoleSecurityEngineer, "Operator", "Auditor"}
 
-// MayUseReserve reports whether a command may be proposed although all disks are nearly full. Such
-// commands keep the cluster running, or let an administrator log in, read metadata, revoke access
-// and free space. Other clients can cause only ConsumerHeartbeats, whose rate the leader sets.
+// MayUseReserve reports whether a command may be proposed while all disks are nearly full. The
+// allowed commands keep the cluster running, or let an administrator log in, read metadata, revoke
+// access and free space. The only command that other clients can trigger is ConsumerHeartbeats, and
+// the leader controls its rate.
 func (s *Store) MayUseReserve(cmd *Command) bool {
 	byNode := strings.HasPrefix(cmd.Principal, "node/")
 	switch body := cmd.Body.(type) {
@@ -21,15 +23,16 @@ func (s *Store) MayUseReserve(cmd *Command) bool {
 	case *Enroll:
 		return len(body.Roles) > 0
 	case
-		// the clock, unsealing and the signing of the audit log
+		// These commands advance cluster time, unseal nodes and sign the audit log.
 		*Tick, *ClockJump, *ShareRelease, *Unsealed, *Recovered, *Checkpoint,
 		*DealPropose, *DealCommit, *DealAbort, *DealRetire,
 		// archiving and pruning the audit log
 		*SinkAdvance, *SinkEnact, *ArchiveObject, *AuditPrune,
-		// keeping running jobs registered, so that rotations still wait for them afterwards
+		// Heartbeats keep running jobs registered as consumers, so that rotations still wait for
+		// those jobs once there is free space again.
 		*ConsumerHeartbeats,
-		// dropping the users of revoked leases, and the rotation steps that package rotate does not
-		// postpone
+		// These commands drop the database users of revoked leases, and run the rotation steps that
+		// package rotate does not postpone while the disks are full.
 		*ReadVersions, *LeaseSweep, *LeaseOutcomes, *RotationStep, *RotationFail, *RotationUse, *AccessReview:
 		return byNode
 	case
@@ -44,7 +47,7 @@ func (s *Store) MayUseReserve(cmd *Command) bool {
 		*PipelineDelete, *PipelineUsersSet, *EncryptedVariableRevocation, *IssuerDelete, *ClaimBindingDelete,
 		*RotationDelete, *RotationPause, *LeaseRoleDelete, *LeaseRevoke, *LeaseRetry, *LeaseForget,
 		*SSODelete, *SSOUnbind, *UpstreamDelete, *IDProviderDelete, *Quarantine, *SealFlag, *ShareRemove,
-		// replacing nodes by ones with larger disks, and repairing the clock
+		// These commands replace nodes with nodes that have larger disks, and correct cluster time.
 		*JoinTokenPut, *MemberJoin, *MemberApprove, *MemberUpdate, *MemberRemove, *MemberVote, *ClockCorrect:
 		return byNode || slices.ContainsFunc(s.Roles(cmd.Principal), func(b RoleBinding) bool {
 			return slices.Contains(reserveRoles, b.Role)
@@ -53,8 +56,8 @@ func (s *Store) MayUseReserve(cmd *Command) bool {
 	return false
 }
 
-// Garbage counts the events that leave unused data on the disk. Its fields only grow, until the
-// database is reopened.
+// Garbage counts the events that leave reclaimable data on the disk. The counters only increase
+// while the database is open, and are reset when it is reopened.
 type Garbage struct {
 	Values      uint64 // secret values that were deleted; they take space until CompactDeleted has run
 	Compactions int64  // compactions; the files that they replaced take space while a snapshot has them
@@ -65,9 +68,10 @@ func (s *Store) Garbage() Garbage {
 	return Garbage{Values: s.deletedValues.Load(), Compactions: pebbleMetrics(s).Compact.Count}
 }
 
-// CompactDeleted does one step of removing deleted secret values from the database's files, and
-// reports whether there was anything to do. It considers only deletions that have been flushed, for
-// example by a snapshot. A step needs free space for the values that share files with deleted ones.
+// CompactDeleted runs one compaction step that removes deleted secret values from the database's
+// files. It reports whether it found anything to compact. It sees only deletions that have been
+// flushed to disk, for example by a snapshot. A step needs enough free space to rewrite the live
+// values in the affected files.
 func (s *Store) CompactDeleted() (bool, error) {
 	d := s.acquire()
 	if d == nil {

@@ -12,8 +12,9 @@ import (
 	"github.com/hizo/hizo/fsm/fsmtest"
 )
 
-// Every kind of command is classified. To add a command, decide whether it must work while all
-// disks are full. Then list it either in MayUseReserve or here.
+// Every kind of command must be classified for a full disk. When you add a command, decide whether
+// it must work while all disks are full. If so, add it to MayUseReserve. Otherwise add it to
+// needSpace below.
 func TestWhoMayUseTheReserve(t *testing.T) {
 	needSpace := strings.Fields(`Genesis SecretPut SecretRestore SecretPutOnce MetadataPut VaultCreate KeyAdd
 		Delegation Share UserPut RoleBinding WorkloadPut SecretIDPut Enroll EnrollmentPut Certificate PolicyPut

@@ -35,16 +35,17 @@ func (s *Store) Restore(stream io.ReadCloser) error {
 	}
 	if err := s.prepareRestore(stream, name, &m, index, term); err != nil {
 		err = errors.Join(err, s.dir.FS.RemoveAll(s.dir.Join(name)))
-		// Halt if the snapshot needs a newer build. Otherwise the leader would resend the snapshot
-		// forever.
+		// Halt if this node is a cluster member and the snapshot needs a newer build. If Restore
+		// only returned the error, the leader would resend the snapshot forever.
 		if _, newer := errors.AsType[*LevelError](err); newer && s.lookup(ObjCluster) != nil {
 			s.fatal(err)
 		}
 		return err
 	}
 	if err := s.dir.SetCurrent(name); err != nil {
-		// Halt, because this process cannot tell whether the CURRENT file now names the old
-		// database or the new one. Either is valid after a restart.
+		// The write of the CURRENT file failed, so the file may name either the old or the new
+		// database. Halt, because this process cannot tell which. After a restart, either database
+		// is valid.
 		s.fatal(err)
 	}
 	d, err := s.dir.Open(name)

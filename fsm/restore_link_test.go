@@ -35,8 +35,8 @@ func TestReceivedStateIsWrittenOnce(t *testing.T) {
 	_, r, err := snaps.Open(list[0].ID)
 	must(err)
 	defer r.Close()
-	// Compare the sstables at the end of the stream, because a compaction may replace them as soon
-	// as the state is open.
+	// Compare the sstables when the snapshot stream reaches its end. Later would be too late,
+	// because a compaction may replace them as soon as the restored database is opened.
 	compared := 0
 	end := atEnd(func() {
 		tables, _ := filepath.Glob(filepath.Join(dir, "snapshots", "*", "db", "*.sst"))

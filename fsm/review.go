@@ -7,14 +7,18 @@ import (
 	"strings"
 )
 
-// Consumers, and recipients with an expiry, make a rotation wait. They may do so only while their
-// principal has access to the secret. Apply can't evaluate policies, so each of them stores the
-// context of the request that created it. The leader authorizes these requests again whenever the
-// state changes, and commits the differences in an AccessReview.
+// Two kinds of clients can delay a secret rotation: registered consumers, and recipients that
+// declared how long they will use a value. A client may delay a rotation only while its principal
+// has access to the secret.
+//
+// Apply can't evaluate policies, so the leader checks that access. Each consumer and recipient
+// stores the context of its original request (Requester). Whenever the state changes, the leader
+// authorizes these requests again. It commits any changes in access as an AccessReview command.
 
 // Requester holds what is needed to authorize a request again later.
 type Requester struct {
-	// Login is the request's token, without the fields that identify it or change with a renewal.
+	// Login is a copy of the request's token. The fields that identify the token or change when it
+	// is renewed are cleared.
 	Login       Token
 	Revocations uint64 // the principal's token revocation count at the time of the request
 	Pipeline    string // VAULT/NAME that the request named, or empty
@@ -36,9 +40,10 @@ func (r *Requester) SameLogin(other *Requester) bool {
 		slices.Equal(r.Login.MACBody(), other.Login.MACBody())
 }
 
-// LoginRevoked reports whether all of the principal's tokens were revoked since the request, or the
-// issuer, binding, account or credential of its login. A logout or an expiry is no revocation,
-// because the process may go on with another login.
+// LoginRevoked reports whether the login behind the request r has been revoked. That is the case if
+// all of the principal's tokens were revoked after the request. It is also the case if the login's
+// issuer, claim binding, SSO account or credential was revoked. Logging out and token expiry are
+// not revocations, because the process may continue with a new login.
 func (s *Store) LoginRevoked(r *Requester) bool {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
@@ -46,12 +51,14 @@ func (s *Store) LoginRevoked(r *Requester) bool {
 	if revocationsOf(s, t.Principal).Tokens != r.Revocations || !bindingValid(s, t) || !ssoValid(s, t) {
 		return true
 	}
-	// After MaxExpires, a missing credential may simply have expired.
+	// Check the login's certificate or secret ID only before the token's MaxExpires. After that
+	// time, a missing credential may have expired instead of being revoked.
 	return s.time < t.MaxExpires && (!certificateValid(s, t) || !secretIDValid(s, t))
 }
 
-// storedRequester is the Requester of recipients. It can be large, so it is stored once for all
-// secrets, and only while one of its reads can delay a rotation.
+// storedRequester is the stored form of a Requester that Recipient entries refer to. A Requester
+// can be large, so one copy serves all the secrets that it read. The copy is kept only while one of
+// those reads can delay a rotation.
 type storedRequester struct {
 	Requester Requester
 	Expires   int64
@@ -85,35 +92,39 @@ func (t *tx) putRequester(r *Requester) string {
 	return hash
 }
 
-// AccessReview records which consumers and recipients have lost or regained access. Each list has
-// at most MaxReviews elements. Elements that refer to an outdated registration or read are skipped.
+// AccessReview is the command that records which consumers and recipients of secrets have lost or
+// regained access to them. Each list has at most MaxReviews elements. Apply skips an element if the
+// consumer has registered again, or the recipient has read the secret again, since the review.
 type AccessReview struct {
 	Consumers []ConsumerReview
 	Holds     []Hold // the expiries to cancel
 }
 
-// MaxReviews is the maximum length of each list in an AccessReview. It keeps the command below
-// MaxRecord.
+// MaxReviews is the maximum length of each list in an AccessReview. It keeps the encoded command
+// smaller than MaxRecord.
 const MaxReviews = 256
 
-// ConsumerReview is the access of one consumer to its secrets.
+// ConsumerReview is the result of checking again whether one consumer may access its secrets.
 type ConsumerReview struct {
 	ConsumerName
 	Registered uint64 // Raft index of the registration that was reviewed
 	Revoked    bool   // the consumer's login was revoked, so the consumer is deleted
-	// Denied has one element for each secret of the consumer. If an element is true, the consumer
-	// is omitted from that secret's consumers until a later review or registration.
+	// Denied has one element for each secret that the consumer uses. True means that the consumer
+	// has lost access to that secret. The consumer is then not listed among the secret's consumers,
+	// until a later review or registration restores its access.
 	Denied []bool
 }
 
-// Hold identifies a Recipient that has declared an expiry.
+// Hold identifies a Recipient that has declared how long it will use a secret value. Such a
+// recipient delays the revocation of that value.
 type Hold struct {
 	Vault, Path           string
 	Principal, SharedWith string // as in Recipient
 	Last                  int64  // Recipient.Last
 }
 
-// Registration is a consumer with the result of its last review.
+// Registration describes a registered consumer, together with the result of the last review of its
+// access (see AccessReview).
 type Registration struct {
 	ConsumerReview
 	Uses      []Use
@@ -175,8 +186,9 @@ func (b *AccessReview) apply(t *tx) outcome {
 	return done()
 }
 
-// reviewConsumer applies one review. A consumer that loses access becomes a recipient, because its
-// process may still use the value.
+// reviewConsumer applies the result of an access review to one consumer. If the consumer has lost
+// access to a secret, it is recorded as a recipient of that secret, because its process may still
+// use the value.
 func (t *tx) reviewConsumer(r *ConsumerReview) {
 	have := find[consumer](t, ObjConsumer(r.Principal, r.ID))
 	if have == nil || have.Registered != r.Registered || len(r.Denied) != len(have.Uses) {
@@ -204,7 +216,8 @@ func (t *tx) reviewConsumer(r *ConsumerReview) {
 	t.put(next.name(), &next)
 }
 
-// cancelHold turns a recipient with an expiry into one without, which rotations do not wait for.
+// cancelHold removes the declared expiry from a recipient of a secret, so that rotations no longer
+// wait for that recipient.
 func (t *tx) cancelHold(h Hold) {
 	r := t.recipients(h.Vault, h.Path)
 	for _, l := range []*RecipientList{&r.Old, &r.Current} {

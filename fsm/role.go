@@ -18,8 +18,8 @@ type RoleBinding struct {
 	Changed         uint64
 }
 
-// roleSet holds the cluster-wide role bindings of one principal, or its bindings in one vault. They
-// are sorted by role and path.
+// roleSet holds role bindings of one principal, sorted by role and path. A principal has one
+// roleSet for its cluster-wide bindings, and one for each vault in which it has bindings.
 type roleSet struct {
 	Bindings []RoleBinding
 	Changed  uint64
@@ -27,15 +27,16 @@ type roleSet struct {
 
 func (o *roleSet) changed() uint64 { return o.Changed }
 
-// RoleRevoke removes a role from a principal. It fails with CodeLastSecurityEngineer for the last
-// enabled SecurityEngineer. Without a Path, it also removes the role's bindings that have one.
+// RoleRevoke removes a role from a principal. It fails with CodeLastSecurityEngineer if it would
+// remove that role from the last enabled SecurityEngineer. If Path is empty, the command also
+// removes the principal's bindings of the role that are restricted to a path.
 type RoleRevoke struct{ Role, Principal, Vault, Path string }
 
 // MaxVaultRoles is the maximum number of role bindings of one principal in one vault.
 const MaxVaultRoles = 32
 
 // ObjRoles returns the database key of a principal's cluster-wide role bindings, "roles/PRINCIPAL".
-// Changes to roles in a vault are tracked by ObjVaultGrants.
+// To detect changes to the roles in a vault, use ObjVaultGrants instead.
 func ObjRoles(principal string) string { return "roles/" + principal }
 
 const (
@@ -104,8 +105,8 @@ func (s *Store) VaultBindings(vault string) (out []RoleBinding) {
 	return out
 }
 
-// SecurityEngineers counts the enabled users that are SecurityEngineers cluster-wide. The cluster
-// ensures that at least one remains.
+// SecurityEngineers returns the number of enabled users that have the SecurityEngineer role
+// cluster-wide. The cluster ensures that at least one remains.
 func (s *Store) SecurityEngineers() (n int) {
 	prefix := objHolder(RoleSecurityEngineer, "")
 	for key := range s.keys(prefix, "") {
@@ -211,7 +212,8 @@ func (t *tx) isLastSecurityEngineer(name string) bool {
 	return true
 }
 
-// checkRoles checks the role bindings and their indexes, and that a SecurityEngineer is left.
+// checkRoles checks the role bindings and their indexes. It also checks that at least one
+// SecurityEngineer remains.
 func (v *verifier) checkRoles() {
 	indexed, engineers, able := map[string]bool{}, 0, 0
 	for name, o := range v.objects {

@@ -56,8 +56,8 @@ const (
 	RotationAbandoning RotationState = 6 // the target server rejected the new value with a permanent error
 	RotationRetired    RotationState = 7 // completed; the old value is retired
 	RotationAbandoned  RotationState = 8 // abandoned; the old value remains current
-	// abandoned; the old and new values are both kept, because the target server may be using
-	// either
+	// RotationDropped means that the attempt was given up without knowing which value the target
+	// server uses. Both the old and the new value are kept.
 	RotationDropped RotationState = 9
 )
 
@@ -79,8 +79,9 @@ type Rotation struct {
 	// Deadline is the maximum time to wait for consumers if the `Wait` field is set, in ms. After
 	// this time, the old value is retired even if consumers still use it.
 	Deadline int64
-	// RevokeIssued revokes dependent credentials when the old value is retired: the leases that
-	// were created with that value, and the tokens of consumers that still use it.
+	// RevokeIssued makes the rotation revoke dependent credentials when it retires the old value.
+	// These are the leases that were created with the old value, and the tokens of consumers that
+	// still use the old value.
 	RevokeIssued bool
 	By           string
 	MAC          []byte
@@ -100,8 +101,9 @@ type Rotation struct {
 
 	Reset bool // the attempt skips the check that the current value works; see RotationReset
 
-	// OneValue means that the account holds one value, so that setting the new value invalidates
-	// the old one. The leader derives it from Target and Options.
+	// OneValue means that the account on the target server accepts only one value at a time.
+	// Setting the new value therefore invalidates the old one. The leader derives OneValue from
+	// Target and Options.
 	OneValue bool
 
 	DryRunFailure string // why the last dry run failed; see RotationTested
@@ -122,7 +124,8 @@ func (r *Rotation) Size() int {
 // delays, such as a leader change or a server restart.
 const RotationOverdueAfter = 15 * time.Minute
 
-// Overdue reports whether a scheduled attempt should have started long before cluster time `now`.
+// Overdue reports whether the next scheduled rotation is more than RotationOverdueAfter late at
+// cluster time `now`. A paused or running rotation is never overdue.
 func (r *Rotation) Overdue(now int64) bool {
 	return !r.inProgress() && !r.Paused && r.NextRun > 0 && now-r.NextRun > millis(RotationOverdueAfter)
 }
@@ -183,9 +186,9 @@ func (r Rotation) MACBody() []byte {
 // with the new settings.
 type RotationSet struct{ Rotation Rotation }
 
-// RotationDelete removes a secret's rotation schedule. If an attempt is in progress, Force must be
-// set. The attempt's new value is then kept as a non-current version, because the target server may
-// already have it.
+// RotationDelete removes a secret's rotation schedule. If the secret is being rotated, Force must
+// be set. The new value of the interrupted rotation is then kept as a non-current version, because
+// the target server may already be using it.
 type RotationDelete struct {
 	Vault, Path string
 	Force       bool
@@ -199,17 +202,21 @@ type RotationPause struct {
 	NextRun     int64
 }
 
-// RotationRun requests an immediate rotation attempt. Result.Version is the number of that attempt,
-// or of the attempt already in progress.
+// RotationRun requests that a secret is rotated now. Result.Version is the sequence number of the
+// requested rotation attempt. If an attempt is already in progress, it is the number of that
+// attempt.
 type RotationRun struct{ Vault, Path string }
 
-// RotationReset is like RotationRun, but the attempt does not verify that the current value works.
-// The result is CodeRotating if an attempt is in progress.
+// RotationReset requests an immediate rotation, like RotationRun. However, the rotation does not
+// verify that the secret's current value works on the target server. The result is CodeRotating if
+// the secret is already being rotated.
 type RotationReset struct{ Vault, Path string }
 
-// RotationTested records the result of a dry run. Failure is empty if the dry run passed. MAC is
-// that of the tested Rotation; if the settings have changed since, the result is CodeSuperseded.
-// New settings and a successful rotation clear the failure.
+// RotationTested records the result of a rotation's dry run. Failure is empty if the dry run
+// passed. A stored failure is cleared when the settings change or a rotation succeeds.
+//
+// MAC is the MAC of the Rotation that was tested. If the settings have changed since the test, the
+// result is CodeSuperseded.
 type RotationTested struct {
 	Vault, Path string
 	MAC         []byte
@@ -245,8 +252,9 @@ type RotationFail struct {
 	Message     string // error message; never contains a secret value
 	RetryAt     int64
 	Abandon     bool // the failure is permanent, so retrying will not help
-	// NextRun is the time of the next attempt, and is used only if Abandon is set. For an attempt
-	// that has started, 0 keeps the scheduled time.
+	// NextRun is when the next rotation attempt is scheduled. It is used only if Abandon is set. If
+	// the failed attempt had already started (ID is not zero), a NextRun of 0 keeps the existing
+	// schedule.
 	NextRun int64
 }
 
@@ -417,9 +425,9 @@ func (b *RotationTested) apply(t *tx) outcome {
 	return done()
 }
 
-// endStuckAttempt is called when a user writes a version of a secret. It aborts the secret's
-// rotation attempt if that attempt is failing (see Rotation.Stuck). It returns a note for the audit
-// record, or "" if it aborted nothing.
+// endStuckAttempt is called when a user writes a version of a secret. If a rotation of the secret
+// is in progress but failing (see Rotation.Stuck), endStuckAttempt aborts that rotation. It returns
+// a note for the audit record, or "" if it aborted nothing.
 func (t *tx) endStuckAttempt(vault, path string, version uint32) string {
 	have := find[Rotation](t, ObjRotation(vault, path))
 	if have == nil || !have.Stuck() {
@@ -435,14 +443,14 @@ func (t *tx) endStuckAttempt(vault, path string, version uint32) string {
 	return r.Failure
 }
 
-// Full reports whether the secret has MaxVersions stored versions and the oldest of them is the
-// current version. A rotation would then delete the current version. Versions left by failed
-// rotation attempts can cause this.
+// Full reports whether adding a version would delete the secret's current version. That is the case
+// if the secret has MaxVersions stored versions, and the oldest of them is the current one. Failed
+// rotations can cause this, because each adds a version without making it current.
 func (s *Secret) Full() bool { return s.Next+1-s.Oldest > MaxVersions && s.Oldest == s.Current }
 
-// attemptOf returns a copy of the secret's rotation, if its current attempt has the given ID and
-// state. Otherwise the outcome is CodeSuperseded. Command.Term must be set, so that commands from a
-// former leader are rejected.
+// attemptOf returns a copy of the secret's Rotation if the rotation attempt in progress has the
+// given ID and is in the state `from`. Otherwise the outcome is CodeSuperseded. The command must
+// have Command.Term set, so that commands from a former leader are rejected.
 func (t *tx) attemptOf(vault, path string, id [16]byte, from RotationState) (*Rotation, outcome) {
 	if t.cmd.Term == 0 {
 		return nil, reject(CodeInvalid)
@@ -506,7 +514,7 @@ var nextStates = map[[2]RotationState]bool{
 	{RotationPromoted, RotationRetiring}:    true,
 	{RotationRetiring, RotationRetired}:     true,
 	{RotationAbandoning, RotationAbandoned}: true, // only the old value works on the target server
-	// the new value works on the target server despite the error
+	// The new value turned out to work on the target server, despite the earlier error.
 	{RotationAbandoning, RotationVerified}: true,
 	{RotationAbandoning, RotationDropped}:  true, // neither value works on the target server
 }
@@ -621,8 +629,9 @@ func (t *tx) retire(r *Rotation) (detail string) {
 	}
 	principals, delegated := map[string]bool{}, t.lookup(ObjDelegation(r.Vault)) != nil
 	for _, c := range t.laggingConsumers(r.Vault, r.Path, r.Attempt.Version) {
-		// A team cannot revoke the tokens of users or of other vaults' workloads, which also give
-		// access to other vaults.
+		// In a delegated vault, revoke only the tokens of the vault's own workloads. The tokens of
+		// users and of other vaults' workloads also give access to other vaults, so this vault's
+		// team must not be able to revoke them.
 		if delegated && !strings.HasPrefix(c.Principal, "workload/"+r.Vault+"/") {
 			continue
 		}
@@ -636,9 +645,10 @@ func (t *tx) retire(r *Rotation) (detail string) {
 		r.Attempt.Old)
 }
 
-// endAttempt finishes the rotation attempt and adds it to the history. If the new version is still
-// pending, the `state` argument decides what happens to it. RotationAbandoned destroys the version.
-// RotationDropped keeps it, because the target server may have its value.
+// endAttempt finishes the rotation attempt and adds it to the history. If the new secret version is
+// still pending, the `state` argument decides what happens to that version. RotationAbandoned
+// destroys the version. RotationDropped keeps the version, because the target server may be using
+// its value.
 func (t *tx) endAttempt(r *Rotation, state RotationState, detail string) {
 	a := r.Attempt
 	name := ObjSecret(r.Vault, r.Path)
@@ -771,8 +781,9 @@ func (v *verifier) checkRotations() {
 		if ended, ok := o.(*RotationRecord); ok {
 			owner := strings.TrimPrefix(name[:len(name)-5], "rotated/")
 			r := find[Rotation](v, "rotation/"+owner)
-			// While an attempt is in progress, the oldest history record may be one attempt older
-			// than usual, because it is deleted only when the attempt finishes.
+			// The history keeps MaxRotationRecords finished attempts. An attempt in progress has
+			// already incremented r.Number, but the oldest record is deleted only when that attempt
+			// finishes. Until then, allow a record that is one number older.
 			if r == nil || ended.Number > r.Number || r.Number-ended.Number > MaxRotationRecords ||
 				r.Number-ended.Number == MaxRotationRecords && !r.inProgress() {
 				v.reportf("record %d of the rotation of %q is out of place", ended.Number, owner)

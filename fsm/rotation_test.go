@@ -373,8 +373,8 @@ func TestRotationAbandonedForEver(t *testing.T) {
 	w.ok(w.Put("ml", "db", fsm.MaxVersions+1))
 }
 
-// The old value stays valid until its live consumers have switched, or until the deadline. The
-// audit record gives the reason.
+// The old value stays valid until its live consumers have switched to the new value, or until the
+// deadline. The audit record says which of the two happened.
 func TestRotationWaitsForConsumers(t *testing.T) {
 	for _, c := range []struct {
 		name   string

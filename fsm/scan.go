@@ -142,9 +142,9 @@ func all[T any](t *tx, prefix string) []*T {
 	return out
 }
 
-// names yields the database keys with the given prefix, starting at the key in `from`. Changes by
-// earlier commands in the current Raft entry are included. Unlike t.scan, this method is lazy and
-// decodes nothing, so it suits large indexes.
+// names yields the database keys with the given prefix, starting at the key `from`. It reflects the
+// changes of earlier commands in the current Raft entry. Unlike t.scan, it reads lazily and decodes
+// no values, so it is suitable for large indexes.
 func (t *tx) names(prefix, from string) iter.Seq[string] {
 	return func(yield func(string) bool) {
 		from := max(from, prefix)
@@ -192,13 +192,15 @@ func (t *tx) count(prefix string) (n int) {
 // The methods below iterate over lists of any length. They read in small batches, so a caller that
 // stops early does not pay for the rest of the list.
 
-// UsersAfter yields the users whose names sort after the given one, in order; "" yields all.
+// UsersAfter yields the users whose names sort after `after`, in order of name. If `after` is "",
+// it yields all users.
 func (s *Store) UsersAfter(after string) iter.Seq2[string, User] {
 	return listAfter[User](s, ObjUser(""), after)
 }
 
-// WorkloadsAfter yields the workloads of a vault, or of all vaults if vault is "". They are sorted
-// by VAULT/NAME, and begin with the first such name after the given one.
+// WorkloadsAfter yields the workloads of a vault, or of all vaults if vault is "". The workloads
+// are sorted by their full name, VAULT/NAME. The sequence starts with the first name that sorts
+// after `after`.
 func (s *Store) WorkloadsAfter(vault, after string) iter.Seq2[string, Workload] {
 	return listInVault[Workload](s, "workload/", vault, after)
 }
@@ -238,15 +240,15 @@ func (s *Store) RotationsAfter(vault, after string) iter.Seq2[string, Rotation] 
 	return listInVault[Rotation](s, "rotation/", vault, after)
 }
 
-// listAfter yields the objects whose keys have the given prefix and sort after prefix+after, each
-// with the rest of its key. No database iterator is open during a yield, so the caller may read
-// other objects.
+// listAfter yields the objects whose keys have the given prefix and sort after prefix+after. It
+// yields each object together with its key, without the prefix. No database iterator is open during
+// a yield, so the caller may read other objects.
 func listAfter[T any](s *Store, prefix, after string) iter.Seq2[string, T] {
 	return listInVault[T](s, prefix, "", after)
 }
 
-// listInVault is like listAfter. Unless vault is "", it yields only the keys that continue with
-// that vault's name.
+// listInVault is like listAfter, but yields only the keys in which the prefix is followed by the
+// given vault's name. If vault is "", it yields the keys of all vaults.
 func listInVault[T any](s *Store, prefix, vault, after string) iter.Seq2[string, T] {
 	const batch = 32
 	within := prefix

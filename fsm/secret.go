@@ -102,8 +102,10 @@ type VersionData struct {
 type ReadVersions struct{ Refs []Ref }
 
 // SecretPut adds a version to a secret. The Version field must be the secret's next version number,
-// or the result is CodeSuperseded. The CAS (check-and-set) field must be the current version
-// number, or 0 if there is none. Otherwise the result is CodeConflict. A negative CAS disables this
+// or the result is CodeSuperseded.
+//
+// The CAS (check-and-set) field must be the current version number, or 0 if the secret has no
+// current version. If CAS does not match, the result is CodeConflict. A negative CAS disables this
 // check.
 type SecretPut struct {
 	Vault, Path string
@@ -123,9 +125,9 @@ type SecretPutOnce SecretPut
 // PutOnceWindow is how long retries of a SecretPutOnce are recognized as duplicates.
 const PutOnceWindow = 5 * time.Minute
 
-// SecretPurge removes a secret with all its metadata and versions, so version numbers restart at 1.
-// The result is CodeConflict while a rotation, a lease role or a live consumer relies on the
-// secret's version numbers.
+// SecretPurge removes a secret with all its metadata and versions. If the secret is created again,
+// its version numbers restart at 1. The result is CodeConflict if a rotation, a lease role or a
+// live consumer still relies on the secret's version numbers.
 type SecretPurge struct{ Vault, Path string }
 
 // SecretDelete soft-deletes versions of a secret. SecretRestore undoes the deletion. If the
@@ -221,9 +223,10 @@ func (b *ReadVersions) apply(t *tx) outcome {
 	return t.release(b.Refs, make([]Code, n), t.resolve)
 }
 
-// release reads the referenced secret versions, and stores their result codes in codes[:len(refs)].
-// The caller may append the results of its own checks to `codes`. The values are returned only if
-// every code is CodeOK.
+// The release method reads the referenced secret versions for the caller, all or nothing. It stores
+// the result code of each read in codes[:len(refs)]. Any further elements of `codes` hold the
+// results of the caller's own checks. The values are returned only if every element of `codes` is
+// CodeOK.
 func (t *tx) release(refs []Ref, codes []Code, resolve func(Ref) (VersionData, Code)) outcome {
 	out := done()
 	out.versions = make([]uint32, len(refs))
@@ -305,8 +308,8 @@ func (b *SecretPut) apply(t *tx) outcome {
 	out := wroteVersion(b.Version)
 	if head.Rotating {
 		if out.note = t.endStuckAttempt(b.Vault, b.Path, b.Version); out.note == "" {
-			// Reject writes while a rotation is making progress. A write would replace the value
-			// that the rotation has set on the target server.
+			// Reject the write, because a rotation of the secret is in progress and is not stuck.
+			// The write would replace the value that the rotation has set on the target server.
 			return outcome{Result: Result{Code: CodeRotating, Version: head.Current}}
 		}
 		head = *find[Secret](t, name)
@@ -418,7 +421,8 @@ func (b *SecretPurge) apply(t *tx) outcome {
 		if c.expires() > t.time {
 			return reject(CodeConflict)
 		}
-		// the consumer's registration has expired, but its process may still be using other secrets
+		// The consumer's heartbeat has timed out, but its process may still be using other secrets.
+		// Record it as a recipient of those secrets before deleting it.
 		t.keepAsRecipient(c)
 		t.dropConsumer(c) // if the consumer comes back, it must register again
 	}
@@ -487,8 +491,9 @@ func (t *tx) changeVersions(b SecretDelete, event EventKind) outcome {
 		case EventUndeleted:
 			next.Deleted = 0
 		case EventDestroyed:
-			// Clear the request fingerprint too. It is a keyed hash that covers the value, so
-			// anyone with the cluster's keys could use it to test guesses.
+			// Clear the request fingerprint too. It is a keyed hash that covers the secret value,
+			// so anyone with the cluster's keys could use it to test guesses of the destroyed
+			// value.
 			next.Destroyed, next.Fingerprint = true, nil
 		}
 		changed = append(changed, &next)
@@ -525,8 +530,8 @@ func (v *verifier) checkSecrets() {
 		if name != ObjSecret(head.Vault, head.Path) || v.objects[ObjVault(head.Vault)] == nil {
 			v.reportf("secret %q is misplaced", name)
 		}
-		// Versions after the current one belong to rotation attempts that are in progress or have
-		// failed.
+		// Current need not be the newest version. Newer versions can come from rotations that are
+		// in progress or have failed.
 		if head.Current >= head.Next || head.Previous >= max(head.Current, 1) || head.Oldest == 0 ||
 			head.Next-head.Oldest > MaxVersions || head.Current != 0 && head.Oldest > head.Current ||
 			head.Pending != 0 && (head.Pending != head.Next-1 || head.Pending <= head.Current || !head.Rotating) {

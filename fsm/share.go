@@ -5,8 +5,9 @@ import (
 	"strings"
 )
 
-// Share lets the runs of another vault use a secret, a lease role or an upstream, or all of them.
-// It is the only way to cross a vault boundary. When applied as a command, it stores the share.
+// Share lets the pipeline jobs of another vault use one secret, lease role or upstream of this
+// vault, or the whole vault. It is the only way to access an object across vaults. When applied as
+// a command, it stores the share.
 type Share struct {
 	ShareName
 	By      string
@@ -30,10 +31,12 @@ const (
 	ShareUpstream  = "upstream"
 )
 
-// MaxShares is the maximum number of shares that one vault gives.
+// MaxShares is the maximum number of Share objects through which one vault gives access to other
+// vaults.
 const MaxShares = 4096
 
-// ShareRemove deletes a share, and revokes the leases that no other share covers.
+// ShareRemove deletes a Share. It also revokes the leases that the other vault obtained through the
+// Share, except those that another Share still permits.
 type ShareRemove struct{ ShareName }
 
 const (
@@ -74,13 +77,15 @@ func (s Share) MACBody() []byte {
 // Share returns the share with exactly the given name, and whether it exists.
 func (s *Store) Share(n ShareName) (Share, bool) { return read[Share](s, n.Key()) }
 
-// SharesGiven yields the shares that a vault gives, or those of all vaults if vault is "".
+// SharesGiven yields the Share objects through which a vault gives access to other vaults. If vault
+// is "", it yields those of all vaults.
 func (s *Store) SharesGiven(vault string) iter.Seq2[string, Share] {
 	return listInVault[Share](s, prefixShare, vault, "")
 }
 
-// SharesReceived returns the shares that other vaults give to a vault. The result comes from an
-// index without a MAC, so it must not authorize anything.
+// SharesReceived returns the names of the Share objects through which other vaults give access to
+// the vault `with`. Do not use the result for authorization, because it comes from an index that
+// has no MAC.
 func (s *Store) SharesReceived(with string) []ShareName { return s.indexedShares(with, "") }
 
 // SharesBetween is like SharesReceived, but returns only the shares that one vault gives.

@@ -30,8 +30,9 @@ type Sink struct {
 	Changed    uint64
 }
 
-// Retention is how long nodes keep audit records. It can also be applied as a command that extends
-// the period. An extension needs no second approver.
+// Retention is how long nodes keep audit records. It can also be applied as a command, but only to
+// extend the period. Unlike other changes to the period, an extension needs no confirmation by a
+// second user.
 type Retention struct {
 	Keep    int64 // retention period in ms; 0: forever
 	MAC     []byte
@@ -52,9 +53,9 @@ type SinkChange struct {
 	Changed      uint64
 }
 
-// SinkCursor records how much of the audit log was delivered to a sink. The cursor has no MAC,
-// because it grants no access. If an attacker edited it to skip records, the sink would see a gap
-// in the record numbers.
+// SinkCursor records how much of the audit log was delivered to a sink (an external destination).
+// The cursor has no MAC, because it grants no access. If an attacker edited the cursor to skip
+// records, the sink would see a gap in the record numbers.
 type SinkCursor struct {
 	Next       uint64 // records below this number have been delivered
 	ResendFrom uint64 // records in [ResendFrom, ResendTo) are waiting to be resent
@@ -85,8 +86,9 @@ type SinkEnact struct {
 	MAC []byte // MAC of the object that SinkChange.Result returns
 }
 
-// SinkEnactNow applies a change without a second approver or a delay. The result is CodeDenied
-// except in a development cluster.
+// SinkEnactNow applies a change to an audit sink or to the retention period immediately, without
+// confirmation by a second user. It is allowed only in a development cluster. In any other cluster,
+// the result is CodeDenied.
 type SinkEnactNow struct {
 	Change SinkChange
 	MAC    []byte // MAC of the object that SinkChange.Result returns
@@ -168,7 +170,7 @@ func (o SinkChange) Result() MACed {
 	return o.Sink
 }
 
-// Shortens reports whether the given retention period is shorter than o.Keep. Both are in ms, and 0
+// Shortens reports whether `keep` is a shorter retention period than o.Keep. Both are in ms, and 0
 // means forever.
 func (o Retention) Shortens(keep int64) bool { return keep != 0 && (o.Keep == 0 || keep < o.Keep) }
 
@@ -242,7 +244,8 @@ func (b *SinkConfirm) apply(t *tx) outcome {
 		return reject(CodeDenied)
 	case c.Confirmed():
 		return reject(CodeExists)
-	// cluster time has advanced since Due was computed, so the delay would be too short
+	// b.Due is less than SinkDelay away, because cluster time has advanced since the proposing node
+	// computed it.
 	case b.Due < t.time+millis(SinkDelay):
 		return superseded(ObjSinks)
 	}
@@ -283,8 +286,9 @@ func (t *tx) enact(c *SinkChange, mac []byte) outcome {
 		t.del(ObjSink(s.Name))
 		t.del(objSinkCursor(s.Name))
 	default:
-		// Reset the delivery cursor only for a new sink, or for an archive whose ID has changed. A
-		// new ID means a new storage location, which needs all records that the nodes still have.
+		// Reset the delivery cursor only for a new sink, or for an archive sink whose ID has
+		// changed. A new ID means a new storage location, and an archive must receive there all the
+		// records that the nodes still have.
 		if old := find[Sink](t, ObjSink(s.Name)); old == nil || s.Archive && old.ID != s.ID {
 			t.put(objSinkCursor(s.Name), &SinkCursor{Next: min(s.From, t.audit.Size())})
 		}

@@ -76,7 +76,8 @@ func TestSinkCursor(t *testing.T) {
 	w.sinkStep(fsm.CodeOK, &fsm.SinkAdvance{Name: "s", New: at})
 	w.sinkStep(fsm.CodeOK, &fsm.SinkResend{Name: "s", From: 1, To: 2})
 	w.sinkStep(fsm.CodeOK, &fsm.SinkResend{Name: "s", From: 2, To: 3})
-	// This update is rejected, because it would lose the pending resend range.
+	// This cursor update is rejected, because it would discard the range of records that are
+	// waiting to be resent.
 	w.sinkStep(fsm.CodeConflict, &fsm.SinkAdvance{Name: "s", Old: at, New: fsm.SinkCursor{Next: 4}})
 	c.Sink.ID[0]++
 	if w.enactSink(c); w.s.SinkCursor("s") != (fsm.SinkCursor{Next: 3, ResendFrom: 1, ResendTo: 3}) {

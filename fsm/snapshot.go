@@ -99,12 +99,12 @@ func (p *fsmSnapshot) stream(to raft.SnapshotSink) error {
 	return errors.Join(err, s.dir.FS.RemoveAll(dir))
 }
 
-// flushUpTo flushes all applied entries to disk, and returns the database, which the caller must
-// release.
+// flushUpTo flushes all applied entries to disk, and returns the database. The caller must release
+// the database.
 //
-// If `index` is ahead of the store's position, flushUpTo first advances the position to `index`.
-// This happens because Raft's internal entries never reach the store. Without the update, the state
-// would appear older than its snapshot, and every start would restore the snapshot.
+// The snapshot's `index` can be ahead of the store's position, because Raft's internal entries
+// never reach the store. In that case, flushUpTo first advances the position to `index`. Otherwise
+// the state would appear older than its snapshot, and every start would restore the snapshot.
 func (s *Store) flushUpTo(restoreID, index, term uint64) (*db.DB, error) {
 	s.applying.Lock()
 	defer s.applying.Unlock()

@@ -264,8 +264,8 @@ func TestTwoSnapshotsAreKeptAndReadersPin(t *testing.T) {
 	}
 }
 
-// A snapshot's files may include entries beyond its index. Those entries are not applied twice, and
-// may be missing from the log.
+// A snapshot's files may already contain the effects of Raft entries after the snapshot's index.
+// Those entries must not be applied twice. The Raft log need not contain them.
 func TestSnapshotAheadOfItsIndex(t *testing.T) {
 	from := newReplica(t)
 	random := fsmtest.NewRandom(5, from.store)
@@ -422,8 +422,8 @@ func TestRecoverRule(t *testing.T) {
 		}
 	})
 	t.Run("state of before a restore", func(t *testing.T) {
-		// A snapshot with an older index is received and published. The node crashes before it is
-		// restored.
+		// The node receives and stores a snapshot whose index is older than its own state. It then
+		// crashes before it restores that snapshot.
 		older := newReplica(t)
 		historyOf(older, 10)
 		data := streamOf(t, older)

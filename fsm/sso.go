@@ -25,8 +25,9 @@ type SSOProvider struct {
 	Local           bool
 	DeviceCode      bool // the CLI can log in with the device flow (RFC 8628)
 	DeviceEngineers bool // users with the SecurityEngineer role may also use the device flow
-	// The client for the device flow, with its secret encrypted like ClientSecret. If DeviceClientID
-	// is empty, ClientID serves both flows.
+	// DeviceClientID and DeviceClientSecret identify the OAuth client for the device flow. The
+	// secret is encrypted like ClientSecret. If DeviceClientID is empty, the device flow also uses
+	// ClientID.
 	DeviceClientID     string
 	DeviceClientSecret []byte
 	By                 string
@@ -43,18 +44,22 @@ type SSOAccount struct {
 	User            string
 	Issuer, Subject string
 	ID              uint64 // random identifier of this binding
-	// who created the one-time link that was used to bind the account, or the group that admitted it
+	// By says how the account was bound. It is the principal that created the one-time link used
+	// for binding. For a user who was created automatically, it is the group in SSOProvider.Admit
+	// that allowed this.
 	By      string
 	Created int64
 	MAC     []byte
 	Changed uint64
 }
 
-// IsAdmitted reports whether the account got its user as a member of a group in SSOProvider.Admit.
+// IsAdmitted reports whether the account's user was created automatically, because the account
+// belongs to a group in SSOProvider.Admit.
 func (a *SSOAccount) IsAdmitted() bool { return isGroup(a.By) }
 
-// ssoSubject is an index entry that maps an SSO account to its user. It remains when the account is
-// unbound, so that a person whose user was disabled cannot be admitted again under another name.
+// ssoSubject is an index entry that maps an SSO account to its user. The entry is kept after the
+// account is unbound. This prevents a person whose user was disabled from automatically getting a
+// new user under another name.
 type ssoSubject struct {
 	User string // empty if the account is no longer bound
 }
@@ -66,10 +71,13 @@ type SSODelete struct{}
 // SSOUnbind removes the binding between a user and an SSO account.
 type SSOUnbind struct{ User string }
 
-// SSOLogin stores the token of a single sign-on login. If the Link field is set, the command first
-// redeems that one-time link, and binds the SSO account in the Account field to the user. If
-// NewUser has a name, the command first creates that user, and binds the account to it. This fails
-// with CodeExists if the user exists, or if the account was ever bound.
+// SSOLogin stores the token of a single sign-on login. It can first bind the SSO account in the
+// Account field to a user, in one of two ways.
+//
+// If the Link field is set, the command redeems that one-time link and binds the account to the
+// existing user. If NewUser has a name, the command creates that user and binds the account to it.
+// Creating the user fails with CodeExists if the user already exists, or if the account has ever
+// been bound.
 type SSOLogin struct {
 	Token         Token
 	Ticket        []byte // hash that identifies this login attempt; each hash is accepted only once
@@ -98,8 +106,8 @@ func (s *Store) SSOAccount(user string) (SSOAccount, bool) {
 	return read[SSOAccount](s, ObjSSOAccount(user))
 }
 
-// SSOAccountOf looks up an SSO account by issuer and subject. It checks both values against the
-// account that it finds, because the lookup index is not protected by a MAC.
+// SSOAccountOf looks up an SSO account by issuer and subject. The lookup uses an index that has no
+// MAC. SSOAccountOf therefore checks that the account it finds really has this issuer and subject.
 func (s *Store) SSOAccountOf(issuer, subject string) (SSOAccount, bool) {
 	index, _ := read[ssoSubject](s, objSSOSubject(issuer, subject))
 	a, ok := s.SSOAccount(index.User)

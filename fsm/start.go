@@ -3,7 +3,7 @@ package fsm
 import "slices"
 
 // Start is the command that logs a job in and reads its secret values in one atomic step. If the
-// command fails, a one-time login credential is not used up.
+// command fails, it does not consume a one-time login credential.
 //
 // Command.Audits has one element for the login, followed by one for each value. If the command
 // reads no values, further elements may describe other authorized actions of the request. Apply
@@ -15,9 +15,9 @@ type Start struct {
 	Delivery Delivery // the values to read; may be empty
 }
 
-// apply logs the job in and reads its secret values. If the command has used up a one-time
-// credential, only the same client may retry it. A retry returns the values that are current at
-// that time.
+// apply logs the job in and reads its secret values. Once the command has consumed a one-time
+// credential, only the same client may retry the command. A retry returns the values that are
+// current at the time of the retry.
 func (b *Start) apply(t *tx) outcome {
 	if b.Login.ReplaceToken {
 		return reject(CodeInvalid)
@@ -31,9 +31,9 @@ func (b *Start) apply(t *tx) outcome {
 	switch login.Code {
 	case CodeOK:
 	case CodeNotFound, CodeDenied:
-		// The credential was revoked after the leader checked it. Do not return login.Code, which
-		// the leader would mistake for a missing or revoked secret. CodeSuperseded makes the leader
-		// check the credential again and report a failed login.
+		// The credential was revoked after the leader checked it. Do not return login.Code, because
+		// the leader would interpret that code as a missing or revoked secret. CodeSuperseded makes
+		// the leader check the credential again and report a failed login.
 		return superseded(b.Login.Token.Principal)
 	default:
 		return reject(login.Code)

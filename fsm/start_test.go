@@ -14,8 +14,9 @@ import (
 
 var startRef = fsm.Ref{Vault: "ml", Path: "db"}
 
-// startCredentials returns a fixture in which the workload train has one-time credentials, and for
-// each of them a function that returns a login with it.
+// startCredentials returns a fixture in which the workload train has several one-time credentials.
+// It also returns a map with one function per credential, which builds a Login command that uses
+// the credential.
 func startCredentials(t *testing.T) (*fixture, map[string]func(token string) fsm.Command) {
 	w := federated(t, func(i *fsm.Issuer) { i.Once = true })
 	w.later(60_000)
@@ -38,7 +39,8 @@ func (w *fixture) loginWithStartID(id, token string) fsm.Command {
 	return c
 }
 
-// asAttempt returns c as an attempt of the same request as the command `of`.
+// asAttempt turns c into retry number n of the command `of`. It copies the request ID and
+// fingerprint from `of`.
 func asAttempt(n uint64, of, c fsm.Command) fsm.Command {
 	c.Request, c.Fingerprint, c.Attempt = of.Request, of.Fingerprint, n
 	return c
@@ -94,7 +96,7 @@ func TestStartCountsUses(t *testing.T) {
 	}
 	first := start(startRef)
 	w.want(fsm.CodeOK, first)
-	// Neither a retry nor a failed start counts.
+	// Neither a retry nor a failed Start command uses up one of the secret ID's logins.
 	w.want(fsm.CodeOK, asAttempt(1, first, first))
 	w.want(fsm.CodeNotFound, start(fsm.Ref{Vault: "ml", Path: "absent"}))
 	w.want(fsm.CodeOK, start(startRef))
@@ -108,7 +110,8 @@ func TestStartWithOneTimeCredential(t *testing.T) {
 			start := func(token string, refs ...fsm.Ref) fsm.Command {
 				return fsmtest.StartWith(login(name+token), stored, refs...)
 			}
-			// A failed release uses nothing up.
+			// If reading a secret fails, the Start command does not consume the one-time
+			// credential.
 			r := w.want(fsm.CodeNotFound, start("failed", startRef, fsm.Ref{Vault: "ml", Path: "absent"}))
 			if r.Value != nil || w.hasToken(name+"failed") {
 				t.Errorf("%s: a failed start has a token, or the values %+v", name, r.Value)
@@ -168,7 +171,8 @@ func TestLateAttemptIsRejected(t *testing.T) {
 	}
 }
 
-// A search finds the same parts in blocks as in the newest records.
+// An audit search must find a record's additional actions (Record.Parts) both in older records,
+// which are packed into blocks, and in the newest records, which are stored individually.
 func TestSearchFindsParts(t *testing.T) {
 	w := federated(t, nil)
 	w.ok(w.Put("ml", "dir/rare", 1))

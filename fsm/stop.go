@@ -9,8 +9,8 @@ type PrincipalStop struct {
 	Rotate  []RotationRun
 }
 
-// exposure records which versions of a secret may be known to a principal that PrincipalStop
-// disabled.
+// exposure records which versions of a secret may be compromised, because a principal may have read
+// them before PrincipalStop disabled it.
 type exposure struct {
 	Through   uint32 // versions up to and including this one are exposed
 	Principal string // the principal that PrincipalStop disabled most recently
@@ -83,13 +83,14 @@ func (b *PrincipalStop) apply(t *tx) outcome {
 		}
 		r, name := *have, objExposure(s.Vault, s.Path)
 		r.RetryAt = 0
-		// Record that the principal may know the current version. Skip this if an earlier
-		// PrincipalStop disabled the same principal and its rotation is still running, because the
-		// principal cannot know the new value.
+		// Record that the principal may know the current version. There is one exception: an
+		// earlier PrincipalStop has already disabled the same principal, and the resulting
+		// emergency rotation is still running. In that case, the principal cannot know the new
+		// value.
 		if e := find[exposure](t, name); !again || !e.skipsGrace(&r) || e.Principal != principal {
 			t.put(name, &exposure{Through: head.Current, Principal: principal})
-			// Request a new rotation, unless the running attempt is about to activate a new value,
-			// which the principal cannot have read.
+			// Request a new rotation. That is unnecessary if a running rotation already has a
+			// pending new value, because the principal cannot have read that value.
 			r.Requested = r.Requested || !r.Attempt.Pending()
 		}
 		t.putRotation(&r)

@@ -23,7 +23,8 @@ func TestStopEndsOnlyWhatThePrincipalMayHave(t *testing.T) {
 	w.want(fsm.CodeNotFound, stop("workload/ml/nobody"))
 	w.want(fsm.CodeSuperseded, retire())
 
-	// During the grace period, the stopped principal may know both versions.
+	// The old version is still in its grace period, so the disabled principal may know two valid
+	// versions: the old one and the new one.
 	w.ok(stop("workload/ml/thief"))
 	if finish(); !w.rotation().Requested {
 		t.Fatal("version 2 is not rotated")

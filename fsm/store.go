@@ -67,7 +67,8 @@ type Options struct {
 	Level uint32
 	// CacheBytes limits the memory for decoded objects. 0 means 32 MiB.
 	CacheBytes int
-	// Room, if set, returns an error if a compaction must not write this many more bytes.
+	// Room, if set, is asked whether a compaction may write `size` more bytes. It returns an error
+	// to deny the write.
 	Room func(size int64) error
 
 	Metrics prometheus.Registerer // if nil, no metrics are registered
@@ -206,8 +207,8 @@ func (s *Store) Close() error {
 	return errors.Join(flushed, db.Pebble(s.db).Close())
 }
 
-// Progress reports whether the store is between two writes, and returns the index of the last
-// applied entry. It blocks while readers would block.
+// Progress reports whether the store is idle, which means that no write is in progress. It also
+// returns the index of the last applied entry. Like any read, it blocks while a writer holds s.mu.
 func (s *Store) Progress() (idle bool, applied uint64) {
 	if idle = s.applying.TryLock(); idle {
 		s.applying.Unlock()
@@ -215,8 +216,8 @@ func (s *Store) Progress() (idle bool, applied uint64) {
 	return idle, s.Position().Index
 }
 
-// switchDatabase makes d the store's current database, and loads its state. The caller must hold
-// mu, except during Open.
+// switchDatabase makes d the store's current database, and loads its state. Every caller except
+// Open must hold mu.
 func (s *Store) switchDatabase(d *db.DB) error {
 	if err := checkLevel(s, db.Pebble(d)); err != nil {
 		return err
@@ -252,8 +253,9 @@ func (s *Store) switchDatabase(d *db.DB) error {
 	return nil
 }
 
-// fatal halts the node. If the node continued, its state could diverge from that of the other
-// nodes, or it could acknowledge a change that is not stored.
+// fatal halts the node and does not return. It is called for errors after which the node's state
+// could diverge from that of the other nodes, or the node could acknowledge a change that is not
+// stored.
 func (s *Store) fatal(err error) {
 	s.halt(err)
 	panic(err)

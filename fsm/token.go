@@ -20,13 +20,15 @@ type Token struct {
 	MAC        []byte
 
 	// Issuer and the following fields are set when a workload logs in through an external identity
-	// provider. Deleting or recreating the Issuer or ClaimBinding object that they name invalidates
-	// the token. Single sign-on logins also use IssuerEpoch and BindingEpoch (see sso.go).
+	// provider. They name an Issuer object and a ClaimBinding object. Deleting or recreating either
+	// object invalidates the token. Single sign-on logins also use IssuerEpoch and BindingEpoch
+	// (see sso.go).
 	Issuer       string
 	IssuerEpoch  uint64
 	Binding      string
 	BindingEpoch uint64
-	// verified claims that the claim binding copied from the identity provider's token, sorted
+	// Claims holds, in sorted order, the verified claims that were copied from the identity
+	// provider's token. The ClaimBinding selects which claims are copied.
 	Claims  []Claim
 	Groups  []string // the user's groups at the single sign-on provider, sorted, without "group/"
 	Changed uint64
@@ -42,9 +44,10 @@ type storedToken struct {
 
 func (o *storedToken) changed() uint64 { return o.Token.Changed }
 
-// revocationCount holds the counters that revoke all tokens, or all credentials, of a principal
-// with one write. Each token or credential stores the counter's value from when it was issued, and
-// becomes invalid when the counter is incremented.
+// revocationCount holds a principal's two revocation counters, one for tokens and one for
+// credentials. Each token or credential stores the value that its counter had when it was issued,
+// and is valid only while the counter keeps that value. Incrementing a counter therefore revokes
+// all tokens, or all credentials, with one write.
 type revocationCount struct {
 	Tokens      uint64
 	Credentials uint64 // revocation count for client certificates and secret IDs
@@ -67,7 +70,8 @@ type Login struct {
 	// If the issuer's assertions are single-use, the hash is stored until AssertionExpires.
 	Assertion        []byte
 	AssertionExpires int64
-	// earliest time at which the workload's token or certificate could have been used to log in
+	// AssertionIssued is the earliest time at which the assertion (the workload's external token or
+	// certificate) could have been used to log in.
 	AssertionIssued int64
 	// ReplaceToken allows another login with a secret ID that was already used. The new token
 	// replaces the token from the earlier login. The secret ID and the earlier token must still be
@@ -106,8 +110,8 @@ func (t Token) MACBody() []byte {
 		text(t.Issuer).number(t.IssuerEpoch).text(t.Binding).number(t.BindingEpoch).claims(t.Claims).texts(t.Groups)
 }
 
-// Token returns the token with the given hash, unless it was revoked. The token may have expired,
-// so compare its Expires field with Store.Time.
+// Token returns the token with the given hash. It returns false if the token does not exist or was
+// revoked. The returned token may have expired, so compare its Expires field with Store.Time.
 func (s *Store) Token(hash []byte) (Token, bool) {
 	t, ok := readAlive[storedToken](s, ObjToken(hash))
 	return t.Token, ok
@@ -120,10 +124,10 @@ func revocationsOf(f finder, principal string) revocationCount {
 	return revocationCount{}
 }
 
-// alive returns false if the object has been revoked. Tokens, client certificates and secret IDs
-// are revoked by incrementing their principal's revocationCount. A token is also revoked by
-// deleting the issuer, claim binding or credential used to obtain it. Other objects are never
-// revoked.
+// alive reports whether the object o is not revoked. Tokens, client certificates and secret IDs are
+// revoked by incrementing their principal's revocationCount. A token is also revoked by deleting
+// the issuer, claim binding or credential that was used to obtain it. For all other types of
+// objects, alive returns true.
 func alive(f finder, o object) bool {
 	switch o := o.(type) {
 	case *storedToken:
@@ -206,8 +210,9 @@ func (t *tx) dropToken(hash []byte) bool {
 	return live
 }
 
-// apply stores a token. A retry revokes the token of the first attempt, whose response may have
-// been lost, so that one login never yields two valid tokens.
+// apply stores a token. If the command is a retry, apply also revokes the token that the original
+// request stored, whose response may have been lost. As a result, one login never yields two valid
+// tokens.
 func (b *Login) apply(t *tx) outcome {
 	if b.ReplaceToken {
 		return b.replaceToken(t)
@@ -384,8 +389,9 @@ func (t *tx) revokeCredentials(principal string) {
 	t.revokeLeases(LeasesOfPrincipal, principal)
 }
 
-// revokeTokensExcept revokes all tokens of a principal, except the token whose hash is `keep`. That
-// token's Changed field stays the same, so that its in-flight requests still succeed.
+// revokeTokensExcept revokes all tokens of a principal, except the token whose hash is `keep`. It
+// does not update the kept token's Changed field, so that in-flight requests made with that token
+// still succeed.
 func (t *tx) revokeTokensExcept(name string, keep []byte) {
 	kept := find[storedToken](t, ObjToken(keep))
 	live := kept != nil && kept.Token.Principal == name && alive(t, kept)
@@ -397,9 +403,10 @@ func (t *tx) revokeTokensExcept(name string, keep []byte) {
 	}
 }
 
-// A job can run for longer than its token is valid. A token that has obtained or renewed a lease is
-// therefore retained until the lease's maximum expiry. Once the token has expired, it can only
-// renew and revoke leases, and log out. A revoked token can do nothing.
+// A job can run for longer than its token is valid, and must still be able to manage its leases. A
+// token that has obtained or renewed a lease is therefore retained until the lease's maximum
+// expiry. After the token has expired, it can be used only to renew leases, revoke leases and log
+// out. A revoked token cannot be used at all.
 
 // deleteAt returns the cluster time at which the token is deleted.
 func (o *storedToken) deleteAt() int64 {
@@ -452,9 +459,9 @@ func (t *tx) allowedAfterExpiry(o *storedToken) bool {
 	case *LeaseRenew:
 		return held(b.ID)
 	case *LeaseRevoke:
-		// An expired token may revoke all leases of its own login. Tokens obtained through an
-		// external identity provider may not, because they share their LoginScope with later
-		// logins, whose leases would be revoked too.
+		// An expired token may revoke all leases of its own login (LoginScope). That is not allowed
+		// for a token obtained through an external identity provider. Such a token shares its
+		// LoginScope with later logins, so it would revoke their leases too.
 		if b.Of == LeasesOfLogin {
 			return o.Token.Issuer == "" && b.Name == LoginScope(o.Token)
 		}

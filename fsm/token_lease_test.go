@@ -54,8 +54,9 @@ func TestExpiredTokenKeepsOnlyItsLeases(t *testing.T) {
 		&fsm.LeaseRevoke{Of: fsm.LeasesOfRole, Name: "ml/db"}, &fsm.TokenRevoke{Principal: "workload/ml/train"},
 		&fsm.LeaseRevoke{Of: fsm.LeasesOfLogin, Name: fsm.LoginScope(w.Token("workload/ml/train", "other"))},
 	} {
-		// In the same entry, put a record before the command that has the same read set and is
-		// allowed with the expired token. The command must not benefit from that record's check.
+		// Apply two commands with the same read set in one Raft entry. The first is allowed with
+		// the expired token. The command under test comes second, and must not reuse the cached
+		// result of the first command's token check.
 		rejection := w.withToken(nil)
 		rejection.Audits[0].Decision, rejection.Request, rejection.Fingerprint = fsm.Denied, [16]byte{}, nil
 		if got := w.apply(rejection, w.withToken(body)); got[0].Code != fsm.CodeOK || got[1].Code != fsm.CodeExpired {

@@ -69,7 +69,8 @@ func (t *tx) lookup(name string) object {
 	return t.accepted(name)
 }
 
-// accepted is like lookup, but ignores the staged changes of the current command.
+// accepted looks up an object as it was before the current command. It is like lookup, but ignores
+// the command's staged changes.
 func (t *tx) accepted(name string) object {
 	if o, ok := t.overlay[name]; ok {
 		return o
@@ -180,13 +181,13 @@ func (t *tx) commit() {
 	}
 }
 
-// changesMembers reports whether the Raft entry changed a Member or the Cluster object. Nodes need
-// these objects to authenticate each other, so the changes are flushed to disk before waiting
-// goroutines are notified.
+// changesMembers reports whether the Raft entry changed a Member or the Cluster object. Such
+// changes must be flushed to disk before waiting goroutines are notified, because nodes need these
+// objects to authenticate each other.
 //
-// Replaying the Raft log after a restart cannot recover these changes, because a node needs its
-// peers' public keys before replay can start. If all nodes lost power before flushing the keys,
-// they could never elect a leader.
+// Unlike other changes, they cannot be recovered by replaying the Raft log after a restart. A node
+// needs its peers' public keys before the replay can start. If all nodes lost power before flushing
+// the keys, they could never elect a leader.
 func (t *tx) changesMembers() bool {
 	return slices.ContainsFunc(t.order, func(name string) bool {
 		return name == ObjCluster || strings.HasPrefix(name, ObjMember(""))

@@ -22,8 +22,8 @@ type VaultCreate struct {
 // ObjVault returns the database key of a vault, "vault/NAME".
 func ObjVault(name string) string { return "vault/" + name }
 
-// vaultPurpose returns the name (purpose) of a vault's encryption key in the keyring. The vaultOf
-// function is its inverse.
+// vaultPurpose returns the name under which the keyring stores a vault's encryption key. The
+// keyring calls this name the key's purpose. vaultOf is the inverse function.
 func vaultPurpose(vault string) string              { return "vault/" + vault }
 func vaultOf(purpose string) (name string, ok bool) { return strings.CutPrefix(purpose, "vault/") }
 
@@ -62,8 +62,10 @@ func (b *VaultCreate) apply(t *tx) outcome {
 	return done()
 }
 
-// Delegation lets a vault have its own SecurityEngineers, and limits what they can do to the rest of
-// the cluster. When applied as a command, it creates or replaces the delegation.
+// Delegation hands the administration of a vault to a team. A delegated vault can have its own
+// SecurityEngineers. The Delegation limits how much of the cluster's capacity the vault can use,
+// and which external systems it can reach. When applied as a command, it creates or replaces the
+// delegation.
 type Delegation struct {
 	Vault   string
 	Quota   uint32   // the vault's part of each shared limit, in percent from 1 to 100
@@ -79,13 +81,15 @@ const MaxAllowed = 256
 // ObjDelegation returns the database key of a vault's Delegation.
 func ObjDelegation(vault string) string { return "delegation/" + vault }
 
-// ObjVaultGrants returns the database key of a change mark. It changes with the roles in a vault,
-// the vault's shares, and the groups that may run its pipelines. Each vault has its own mark, so
-// that one team's changes cannot make another team's requests stale.
+// ObjVaultGrants returns the database key of an object that changes with the roles in a vault, the
+// vault's Share objects, and the groups that may run its pipelines. A command lists the key in
+// Command.Reads to detect such changes. Each vault has its own object, so that a change in one
+// vault does not force commands for other vaults to be retried.
 func ObjVaultGrants(vault string) string { return "vaultgrants/" + vault }
 
-// ObjSecretUses returns the database key of a change mark. It changes whenever a rotation, a lease
-// role or a pipeline of the vault is stored, because that may give one of its secrets a new use.
+// ObjSecretUses returns the database key of an object that changes whenever a rotation, a lease
+// role or a pipeline of the vault is stored. Each of these can refer to the vault's secrets. A
+// command lists the key in Command.Reads to detect that such a reference may have been added.
 func ObjSecretUses(vault string) string { return "secretuses/" + vault }
 
 func (d *Delegation) changed() uint64 { return d.Changed }

@@ -10,7 +10,8 @@ import (
 	"github.com/hizo/hizo/fsm/fsmtest"
 )
 
-// changes reports which of the objects change when the command is applied. The command must succeed.
+// changes applies the command, and returns those of the given objects that the command changed. The
+// command must succeed.
 func (w *fixture) changes(c fsm.Command, objects ...string) (changed []string) {
 	w.t.Helper()
 	before := w.reads(objects...)
@@ -40,7 +41,8 @@ func TestDelegation(t *testing.T) {
 		t.Errorf("the delegation was not replaced: %+v", d)
 	}
 
-	// A vault's SecurityEngineer does not count as the cluster's last one.
+	// Alice is the only cluster-wide SecurityEngineer, so that role cannot be revoked. Having the
+	// role within one vault does not count toward the required minimum.
 	w.want(fsm.CodeLastSecurityEngineer, w.do(&fsm.RoleRevoke{Role: engineer.Role, Principal: "user/alice"}))
 	w.ok(w.do(&fsm.RoleRevoke{Role: engineer.Role, Principal: "user/alice", Vault: "ml"}))
 	if n := w.s.SecurityEngineers(); n != 1 {
@@ -164,7 +166,8 @@ func cursorsOf[T any](list iter.Seq2[string, T]) (cursors []string) {
 	return cursors
 }
 
-// Clients choose the cursor, so it can point anywhere. A vault's list must never leave the vault.
+// The pagination cursor comes from the client, so it can have any value. Whatever the cursor,
+// listing one vault must never return objects of another vault.
 func TestListsStayInTheirVault(t *testing.T) {
 	w := newFixture(t)
 	w.ok(w.Vault("hr"), w.Vault("ml-eu"), w.Vault("ml0"))

@@ -19,12 +19,13 @@ import (
 )
 
 // A follower forwards its clients' connections to the leader (see Splicer). All forwarded
-// connections share one TLS stream, because opening a stream costs two HSM signatures. With one
-// stream per connection, unauthenticated clients could overload the HSMs just by connecting.
+// connections share one TLS connection between the two nodes, because each TLS handshake costs two
+// HSM signatures. If each client needed its own handshake, unauthenticated clients could overload
+// the HSMs just by connecting.
 //
-// gRPC multiplexes the connections on this stream, with one streaming call per connection. The
-// first message of a call holds the client's address. Later messages carry the connection's bytes,
-// in both directions.
+// gRPC multiplexes the client connections, with one streaming call for each. The first message of a
+// call holds the client's address. Later messages carry the client connection's bytes, in both
+// directions.
 
 const (
 	passMethod = "/hizo.Clients/Pass"
@@ -35,8 +36,8 @@ const (
 var passDesc = grpc.StreamDesc{StreamName: "Pass", ClientStreams: true, ServerStreams: true}
 
 // maxForwarded is the maximum number of connections that one follower may forward to the leader at
-// once. It is higher than the API's connection limit, so that the leader decides which clients to
-// reject.
+// once. It is higher than the API's own connection limit, so that the leader, not the follower,
+// decides which clients to reject.
 const maxForwarded = 8192
 
 // gRPC flow control windows in bytes, for one forwarded connection and for all of them together.
@@ -54,9 +55,12 @@ func (m *Mux) Clients() net.Listener { return m.clients }
 // closes this listener.
 func (m *Mux) Browsers() net.Listener { return m.browsers }
 
-// forwarders holds the connections on which this node forwards clients, by member ID. A connection
-// stays open when its member stops leading. Opening another needs both HSMs, so otherwise one late
-// heartbeat would stop the forwarding for as long as the HSMs are down.
+// forwarders holds the connections over which this node forwards client traffic to other members,
+// keyed by member ID.
+//
+// A connection stays open even after its member loses leadership, because a new TLS handshake needs
+// the HSMs of both nodes. If the connection were closed while an HSM is down, one late Raft
+// heartbeat could stop forwarding until that HSM recovers.
 type forwarders struct {
 	used atomic.Bool // set once this node has a Splicer
 
@@ -65,11 +69,13 @@ type forwarders struct {
 	closed bool
 }
 
-// forwarderPing is how long a forwarding connection may be silent before it is checked, and how
-// long the check may take. It ends connections that a partition has left in TCP's backoff.
+// forwarderPing is the idle time after which a connection for forwarding clients is pinged. It is
+// also the timeout of that ping. The ping closes connections that are stuck in TCP retransmission
+// backoff after a network partition.
 const forwarderPing = 10 * time.Second
 
-// forwarder returns the connection for forwarding clients to a member. It connects on first use.
+// forwarder returns the connection over which this node forwards client traffic to the member with
+// the given ID. It connects on first use.
 func (m *Mux) forwarder(id string) *grpc.ClientConn {
 	f := &m.forwarders
 	f.mu.Lock()

@@ -68,8 +68,8 @@ func TestRPCOverStreams(t *testing.T) {
 	if p := <-members.callers; p.ID != "a" || p.Key != a.Key() || p.Addr != a.Addr().String() {
 		t.Errorf("the caller is %+v", p)
 	}
-	// A member is anonymous on a join stream, so it cannot use one to reach a handler that requires
-	// a member ID.
+	// On a join stream, even a cluster member is identified only by its key. A member therefore
+	// cannot use a join stream to reach a handler that requires a member ID.
 	asJoiner := client(t, func(ctx context.Context, _ string) (net.Conn, error) {
 		return a.DialJoin(ctx, b.Addr().String(), b.Key())
 	})

@@ -71,8 +71,9 @@ func isCertified(cert, identity *x509.Certificate, name string) bool {
 		identity.CheckSignature(cert.SignatureAlgorithm, cert.RawTBSCertificate, cert.Signature) == nil
 }
 
-// rotateDelegatedKey generates a new delegated key if the current key is at least delegateEvery
-// old. The age is taken as an absolute value, in case the clock was set back.
+// rotateDelegatedKey generates a new delegated key, the short-lived in-memory key that signs TLS
+// handshakes. It does so only if the current key's age is at least delegateEvery. The age is an
+// absolute value, because the clock may have been set back.
 func (m *Mux) rotateDelegatedKey() error {
 	if have := m.delegated.Load(); have != nil &&
 		m.cfg.Clock().Sub(have.Leaf.NotBefore.Add(delegationValidity)).Abs() < delegateEvery {

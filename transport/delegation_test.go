@@ -22,7 +22,7 @@ func (k *countedKey) Sign(rand io.Reader, digest []byte, opts crypto.SignerOpts)
 }
 
 // callWith opens a stream with the given client certificate. It returns the key that signed the
-// server's handshake, and the first byte received.
+// server's handshake, and the first byte that the server sent after the handshake.
 func callWith(to *Mux, cert tls.Certificate) (key [32]byte, first byte, err error) {
 	conn, err := tls.Dial("tcp", to.Addr().String(), &tls.Config{
 		InsecureSkipVerify: true, Certificates: []tls.Certificate{cert}, NextProtos: []string{protoPeer},
@@ -35,8 +35,8 @@ func callWith(to *Mux, cert tls.Certificate) (key [32]byte, first byte, err erro
 	return Fingerprint(conn.ConnectionState().PeerCertificates[0].PublicKey), first, err
 }
 
-// An attacker who has copied the delegated key from b's memory and taken over b's address cannot
-// impersonate b.
+// An attacker has copied node b's short-lived TLS key (the delegated key) from b's memory, and has
+// taken over b's address. The attacker still cannot impersonate b to another member.
 func TestStolenDelegatedKeyIsNoMember(t *testing.T) {
 	dir := &members{}
 	a, b, thief := listen(t, "a", dir), listen(t, "b", dir), listen(t, "b", &members{})

@@ -15,8 +15,8 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// enter runs the handshake on a connection with the given node's key, and waits until the stream is
-// admitted.
+// enter runs the client side of the TLS handshake on conn, with the key of the node `as`. It then
+// waits until the server has accepted the stream.
 func enter(conn net.Conn, as *Mux, proto string) error {
 	tc := tls.Client(conn, &tls.Config{
 		Certificates: []tls.Certificate{as.cert}, NextProtos: []string{proto}, InsecureSkipVerify: true,
@@ -177,7 +177,7 @@ func TestGossipPortHasABudget(t *testing.T) {
 	}
 }
 
-// lineSizes is a writer that reports the size of each log line.
+// lineSizes is a log writer that sends the length of each log line to the channel.
 type lineSizes chan int
 
 func (l lineSizes) Write(p []byte) (int, error) { l <- len(p); return len(p), nil }

@@ -21,8 +21,9 @@ func (d delegate) NotifyAlive(n *memberlist.Node) error {
 	return errNotAdmitted
 }
 
-// NotifyMerge rejects another node's member list if the list contains no known member. One known
-// member is enough, because this node may not have heard of new members yet.
+// NotifyMerge accepts another node's member list if the list contains at least one known cluster
+// member. It does not require all entries to be known, because this node may not have learned about
+// new members yet.
 func (d delegate) NotifyMerge(nodes []*memberlist.Node) error {
 	for _, n := range nodes {
 		if d.NotifyAlive(n) == nil {

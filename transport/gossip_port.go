@@ -39,7 +39,8 @@ type gossipPort struct {
 func listenForGossip(mc *memberlist.Config) (*gossipPort, error) {
 	cfg := &memberlist.NetTransportConfig{BindAddrs: []string{mc.BindAddr}, BindPort: mc.BindPort, Logger: mc.Logger}
 	inner, err := memberlist.NewNetTransport(cfg)
-	// retry, because the chosen TCP port may be taken for UDP
+	// Retry with another random port. The port was chosen because it is free for TCP, but it may be
+	// in use for UDP.
 	for try := 0; err != nil && mc.BindPort == 0 && try < 10; try++ {
 		inner, err = memberlist.NewNetTransport(cfg)
 	}
@@ -78,8 +79,8 @@ func (p *gossipPort) filterPackets() {
 
 func (p *gossipPort) serve() {
 	slots := limit.NewPublicSlots(gossipConnections)
-	// The set of exempt networks is empty, so cluster members are subject to the CPU limit too.
-	// They stay well below it, because a member connects only about twice a minute.
+	// No network is exempt from this CPU budget, so it also applies to cluster members. Members
+	// stay well below the limit, because each connects only about twice a minute.
 	budget := limit.NewBudget(unauthenticatedCPUBurst, limit.NewKnownNetworks(nil))
 	for {
 		select {

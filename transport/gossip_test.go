@@ -56,7 +56,7 @@ func gossip(t testing.TB, cfg GossipConfig) *Gossip {
 	return g
 }
 
-// quickDeath makes a node declare an unreachable one dead after two probe intervals.
+// quickDeath configures memberlist to declare an unreachable node dead after two probe intervals.
 func quickDeath(mc *memberlist.Config) { mc.SuspicionMult = 2 }
 
 // eventually waits until a condition holds.
@@ -103,7 +103,8 @@ func TestGossipShowsAddresses(t *testing.T) {
 	eventually(t, "everybody knows the others", func() bool {
 		return len(a.PeerAddrs()) == 2 && len(b.PeerAddrs()) == 2 && len(c.PeerAddrs()) == 2
 	})
-	// Poll, because a node that stalled counts as dead until it announces that it is alive.
+	// Poll, because a node that stalls briefly is considered dead until it announces again that it
+	// is alive.
 	eventually(t, "c knows the address of a", func() bool { return c.said("a") == "10.0.0.1:1" })
 	eventually(t, "a knows b and c", func() bool { return a.knows("b") && a.knows("c") })
 
@@ -150,8 +151,8 @@ func TestGossipKeepsOthersOut(t *testing.T) {
 			}
 		})
 	}
-	// Node b admits node x and gossips about it. The node under test accepts only b, so it must
-	// ignore x.
+	// Node b accepts node x and gossips about it. The node under test, a, accepts only b, so it
+	// must ignore x.
 	b := gossip(t, GossipConfig{ID: "b"})
 	x := gossip(t, GossipConfig{ID: "x"})
 	join(t, x, b)

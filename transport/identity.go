@@ -75,9 +75,9 @@ func Fingerprint(pub crypto.PublicKey) [32]byte {
 }
 
 // peerKey returns the fingerprint of the key with which the other node signed the TLS 1.3 handshake
-// (CertificateVerify, RFC 8446, section 4.4.3). The certificate's names are ignored, because the
-// node chose them itself. Its validity dates are ignored too, so that a cluster can start after a
-// long shutdown.
+// (CertificateVerify, RFC 8446, section 4.4.3). It ignores the names in the certificate, because
+// the certificate is self-signed. It also ignores the validity dates, so that a cluster can start
+// after a long shutdown.
 func peerKey(state tls.ConnectionState) ([32]byte, error) {
 	if state.Version != tls.VersionTLS13 || state.DidResume || len(state.PeerCertificates) == 0 {
 		return [32]byte{}, fmt.Errorf("stream without a fresh TLS 1.3 certificate: %w", ErrUnsupportedKey)

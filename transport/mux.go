@@ -52,7 +52,8 @@ type Config struct {
 	Clock func() time.Time
 
 	HandshakeTimeout time.Duration // maximum time to authenticate a new connection; default 5 s
-	// maximum concurrent handshakes, counted separately for members and non-members; default 64
+	// MaxHandshakes is the maximum number of concurrent TLS handshakes. Members and non-members
+	// each have their own limit of this size. The default is 64.
 	MaxHandshakes  int
 	MaxJoiners     int           // maximum concurrent streams from non-members; default 64
 	JoinerLifetime time.Duration // maximum duration of a stream from a joining node; default 5 min
@@ -148,7 +149,7 @@ func Listen(cfg Config) (*Mux, error) {
 	m.pending = pending{limit: cfg.MaxHandshakes, rejected: m.limited.Add}
 	m.pendingMembers = pending{limit: cfg.MaxHandshakes, rejected: m.limited.Add}
 	// Allocate twice cfg.MaxJoiners, because half of the slots are reserved for existing members.
-	// Members also open join streams, which they use to discover each other.
+	// Members need these slots because they also open join streams, to discover each other.
 	m.joining = limit.NewSlots(2*cfg.MaxJoiners, m.members)
 	m.server = &tls.Config{
 		MinVersion:             tls.VersionTLS13,
@@ -302,8 +303,9 @@ func (m *Mux) handshake(conn net.Conn) {
 	}
 }
 
-// deliver registers the stream, checks again that the peer is allowed to open it, tells the peer
-// that it was admitted, and queues the stream for Accept.
+// deliver hands an incoming stream to its listener. It registers the stream, and then checks again
+// that the peer is allowed to open it. It tells the peer that the stream was accepted, and queues
+// the stream for Accept.
 func (m *Mux) deliver(s *Stream, shown *tls.Certificate) error {
 	ctx, cancel := context.WithTimeout(m.ctx, admissionFactor*m.cfg.HandshakeTimeout)
 	defer cancel()
@@ -365,8 +367,8 @@ func (m *Mux) admit(state tls.ConnectionState) (Peer, error) {
 		if !ok || peer.ID == "" {
 			return Peer{}, fmt.Errorf("key %s: %w", shortFingerprint(key), ErrNotMember)
 		}
-		// Non-voters may not open a Raft stream, because it would let them depose the leader and
-		// append log entries.
+		// Only voters may open a Raft stream. With such a stream, a non-voter could depose the
+		// leader and append log entries.
 		if state.NegotiatedProtocol == protoRaft && !peer.Raft {
 			return Peer{}, fmt.Errorf("%s, key %s: %w", peer.ID, shortFingerprint(key), ErrNoRaft)
 		}

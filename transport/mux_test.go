@@ -362,8 +362,8 @@ func TestRemovalDuringTheHandshake(t *testing.T) {
 	var looks atomic.Int64
 	dirB.mu.Lock()
 	dirB.hook = func([32]byte) {
-		// the key is looked up during the handshake, after it, and after the stream is registered;
-		// this is the second lookup
+		// The member's key is looked up three times: during the handshake, after the handshake, and
+		// after the stream is registered. Remove the member right after the second lookup.
 		if looks.Add(1) == 2 {
 			dirB.remove("a")
 			b.Drop("a")
@@ -394,7 +394,8 @@ func certificate(t *testing.T, signer crypto.Signer, name string, from, to time.
 	return tls.Certificate{Certificate: [][]byte{der}, PrivateKey: signer}
 }
 
-// greet runs a TLS handshake without a Mux, and waits until the stream is admitted.
+// greet dials addr with a plain TLS client instead of a Mux, and waits until the server has
+// accepted the stream.
 func greet(addr string, cfg *tls.Config) (*tls.Conn, error) {
 	cfg.InsecureSkipVerify = true
 	conn, err := tls.DialWithDialer(&net.Dialer{Timeout: 10 * time.Second}, "tcp", addr, cfg)
@@ -519,7 +520,8 @@ func TestCertificatesOfServers(t *testing.T) {
 	}
 }
 
-// A node's own certificate is valid at any time.
+// A node's self-signed certificate is valid from the year 2000 to the year 9999, so in practice it
+// never expires.
 func TestOwnCertificateHasNoExpiry(t *testing.T) {
 	m := listen(t, "a", &members{})
 	leaf := m.cert.Leaf
@@ -645,8 +647,8 @@ func TestHostileClients(t *testing.T) {
 	ended(t, "the oldest silent connection", idle[0])
 }
 
-// If too many handshakes are in progress, the oldest handshake of the address with the most is
-// evicted.
+// If too many handshakes are in progress, the address with the most handshakes loses its oldest
+// one.
 func TestEvictionIsFair(t *testing.T) {
 	p := &pending{limit: 4}
 	conn := func(host string) *fakeConn { return &fakeConn{host: host} }
@@ -800,7 +802,8 @@ func TestDialHonorsItsContext(t *testing.T) {
 	}
 }
 
-// If a node completes the handshake but never admits the stream, the dialer must time out.
+// If the dialed node completes the TLS handshake but never confirms that it accepts the stream, the
+// dial must time out.
 func TestDialWaitsForAdmissionNotForEver(t *testing.T) {
 	key := newKey(t)
 	ln, err := tls.Listen("tcp", "127.0.0.1:0", &tls.Config{
@@ -847,7 +850,8 @@ func TestWarm(t *testing.T) {
 	}
 	<-accepted(b.Raft())
 	a.warm[1].drop("b")
-	// Dial returns the spare stream even while the member's address is unreachable.
+	// Dial returns the spare stream that Warm opened earlier, even though the member's address is
+	// now unreachable.
 	dir.put(Peer{ID: "b", Addr: "127.0.0.1:1", Key: b.Key()})
 	out, err := a.Raft().Dial("b", 10*time.Second)
 	if err != nil {

@@ -8,13 +8,14 @@ import (
 	"time"
 )
 
-// fallbackDelay is how long a dial by host name runs alone, before the member's last IP address is
-// dialed too.
+// fallbackDelay is how long to wait for a dial by host name before also dialing the member's last
+// known IP address.
 const fallbackDelay = 300 * time.Millisecond
 
-// connect opens a TCP connection to a peer. If the peer is a member with a host name, and DNS fails
-// or is slow, connect also tries the IP address at which the member last authenticated. That is
-// safe, because the member has to prove its key there again.
+// connect opens a TCP connection to a peer. If the peer is a member whose address has a host name,
+// DNS may fail or be slow. In that case, connect also tries the IP address at which the member last
+// authenticated. Using an outdated IP address is safe, because the TLS handshake still verifies the
+// member's key.
 func (m *Mux) connect(ctx context.Context, peer Peer) (net.Conn, error) {
 	last, known := m.lastIP.Load(peer.ID)
 	host, port, _ := net.SplitHostPort(peer.Addr)
@@ -72,15 +73,16 @@ func (m *Mux) connect(ctx context.Context, peer Peer) (net.Conn, error) {
 	return nil, errs
 }
 
-// Network opens the connections of the peer port. Tests replace TCP with a network in memory, to
-// run a cluster in simulated time. Addresses are host:port, and connections report *net.TCPAddr.
+// Network opens the connections of the peer port. Tests replace TCP with an in-memory network, so
+// that they can run a cluster in simulated time. Addresses have the form host:port. The addresses
+// of a connection must have the type *net.TCPAddr.
 type Network interface {
 	Listen(addr string) (net.Listener, error)
 	Dial(ctx context.Context, addr string) (net.Conn, error)
 }
 
-// TCP is the real Network. With its keep-alives, a node that vanished without closing its streams
-// is noticed after about half a minute.
+// TCP is the Network that uses real TCP connections. It enables TCP keep-alives, which detect a
+// dead peer after about half a minute.
 type TCP struct{}
 
 var keepAlive = net.KeepAliveConfig{Enable: true, Idle: 15 * time.Second, Interval: 5 * time.Second, Count: 3}

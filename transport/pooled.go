@@ -34,8 +34,9 @@ func (p *pooled) Read(b []byte) (int, error) {
 // slowestLink is the lowest supported bandwidth to a follower, in bytes per second: 64 kbit/s.
 const slowestLink = 64e3 / 8
 
-// deadLinkTimeout is how long the peer may acknowledge no data before the stream is closed. It lets
-// a large request fail long before its deadline if the link is down instead of slow.
+// deadLinkTimeout is how long sent data may remain unacknowledged before the stream is closed. A
+// large request has a long deadline, to allow for slow links. If the link is down, this timeout
+// makes the request fail much sooner.
 const deadLinkTimeout = 10 * time.Second
 
 // Write sends b. To allow for slow networks, it extends the deadline by the time needed to send b
@@ -86,8 +87,8 @@ func isOpenAndIdle(conn net.Conn) bool {
 	}) && open
 }
 
-// control calls f with the socket of a stream, if it has one. It returns false if the socket is
-// closed.
+// control calls f with the file descriptor of a Stream's socket. It returns false if the socket is
+// closed. If conn has no socket, control returns true without calling f.
 func control(conn net.Conn, f func(fd uintptr)) bool {
 	s, ok := conn.(*Stream)
 	if !ok {

@@ -35,8 +35,9 @@ type SpliceConfig struct {
 	// Browsers is set if the listener serves the web UI. Connections are then forwarded to the
 	// leader's Mux.Browsers, and the Leader function must return an empty port.
 	//
-	// Within a second after this node starts forwarding, the Splicer closes the browser connections
-	// that it was serving locally. The browsers then reconnect and are forwarded to the leader.
+	// When this node starts forwarding, it may still have browser connections that it serves
+	// locally. The Splicer closes them within a second. The browsers then reconnect and are
+	// forwarded to the leader.
 	Browsers bool
 	// Leaderless reports whether this node currently knows of no leader. It is required if Browsers
 	// is set, and must not block. Forwarded browser connections are closed only after the node has
@@ -64,8 +65,8 @@ type Splicer struct {
 
 	mu   sync.Mutex
 	path *path // route to the current leader; nil if this node serves connections itself
-	// The `lost` field is the time since which this node has known of no leader. The field is set
-	// only while the route to the previous leader is still open.
+	// The `lost` field is the time at which this node lost track of the leader. It is set only
+	// while no leader is known and the connections forwarded to the previous leader are still open.
 	lost time.Time
 
 	localConns sync.Map // set of open *localConn
@@ -156,8 +157,8 @@ func (c *localConn) Close() error {
 	return c.Conn.Close()
 }
 
-// forward forwards a connection to the leader in the background. At the connection limit, the
-// client with the most connections loses one.
+// forward forwards a connection to the leader in the background. If the limit on forwarded
+// connections is reached, one connection of the client with the most connections is closed.
 func (s *Splicer) forward(p *path, conn net.Conn) {
 	ctx, cancel := context.WithCancel(p.ctx)
 	reject := func() {
@@ -239,7 +240,9 @@ func newPath(m *Mux, id, port string) *path {
 	p := &path{mux: m, id: id, port: port, method: passMethod}
 	p.ctx, p.end = context.WithCancel(context.Background())
 	if port == "" {
-		// A connection that failed earlier would reject clients until its next attempt succeeds.
+		// If the connection to the new leader failed earlier, gRPC would reject all forwarded
+		// clients until its next reconnect succeeds. Drop that connection, so that a new one is
+		// opened.
 		if m.forwarder(id).GetState() == connectivity.TransientFailure {
 			m.forwarders.drop(id)
 		}
@@ -301,8 +304,9 @@ func (p *path) dial(ctx context.Context) (net.Conn, error) {
 	return conn, err
 }
 
-// isOwnConn reports whether this node itself dialed an accepted connection. It waits for dials in
-// progress, because a connection can be accepted before its dial returns.
+// isOwnConn reports whether an accepted connection is one that this node dialed itself, which means
+// that it has looped back. It waits for dials in progress, because a connection can be accepted
+// before its dial returns.
 func (p *path) isOwnConn(conn net.Conn) bool {
 	if p.port == "" {
 		return false

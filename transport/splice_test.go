@@ -231,7 +231,8 @@ func TestWhoMayForwardClients(t *testing.T) {
 		t.Errorf("%s was accepted as a client", c.RemoteAddr())
 	default:
 	}
-	// A member that loses the permission also loses its forwarded connections.
+	// If a member loses the permission to forward clients (Peer.Clients), the connections that it
+	// has forwarded are closed.
 	call, err := n0.forwarder(p.id).NewStream(t.Context(), &passDesc, passMethod, grpc.WaitForReady(true))
 	if err != nil {
 		t.Fatal(err)

@@ -15,8 +15,8 @@ import (
 // has checked the client's certificate (RFC 8446, section 4.4.4).
 const admitted = 0x01
 
-// confirmed is sent instead of the `admitted` byte when a second certificate follows; see
-// delegation.go.
+// confirmed is sent instead of the `admitted` byte if the accepting node follows it with a
+// confirmation certificate for its short-lived TLS key. See delegation.go.
 const confirmed = 0x02
 
 // Stream is an authenticated TLS connection between two nodes, incoming or outgoing.

@@ -7,9 +7,9 @@ import (
 )
 
 // spareStreams keeps one idle Raft stream open to each other member, to speed up elections.
-// Followers have no other Raft traffic between them, so each election would otherwise start with
-// slow, HSM-signed TLS handshakes, and none could succeed while the HSMs are down. Mux.Warm
-// replaces broken spare streams.
+// Followers normally have no Raft streams between them, and opening one needs a slow, HSM-signed
+// TLS handshake. Without the spare streams, each election would start with such handshakes, and no
+// election could succeed while the HSMs are down. Mux.Warm replaces broken spare streams.
 type spareStreams struct {
 	mu     sync.Mutex
 	spares map[string]*spare
@@ -23,12 +23,12 @@ type spare struct {
 
 func (w *spareStreams) init() { w.spares = make(map[string]*spare) }
 
-// Warm opens the streams to the given members that this node needs after a change of leader, so
-// that the change needs no HSM. These are two idle Raft streams if this node may vote, and the
-// connection for forwarded clients if it has a Splicer. Warm closes the idle Raft streams to all
-// other nodes.
+// Warm opens, in advance, the streams to the given members that this node will need after a change
+// of leader. The change then needs no HSM-signed TLS handshakes. If this node may vote, Warm keeps
+// two idle Raft streams to each member. If it has a Splicer, Warm also opens the connection for
+// forwarding clients. It closes idle Raft streams to nodes that are not in ids.
 //
-// Each call opens at most one stream per member, to spread the load on the HSMs. It dials
+// Each call opens at most one stream per member, to spread the load on the HSMs. Warm dials
 // concurrently, and returns when all dials of Raft streams have finished. Call it about once a
 // second.
 func (m *Mux) Warm(ctx context.Context, ids []string) {

@@ -288,8 +288,9 @@ func From(err error) *Error {
 	if errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) {
 		return &Error{Reason: hizov1.ReasonCanceled, Cause: err}
 	}
-	// A CodeError means that the state machine rejected an internal command. If the failure is
-	// temporary (gRPC code Unavailable), report its reason, so that the client knows to retry.
+	// A CodeError means that the state machine rejected an internal command. If the result code
+	// maps to a temporary failure (gRPC code Unavailable), pass the matching reason to the client,
+	// so that the client knows to retry.
 	if e, ok := errors.AsType[*cluster.CodeError](err); ok && reasons[byCode(e.Code)].code == codes.Unavailable {
 		return &Error{Reason: byCode(e.Code), Cause: err}
 	}
@@ -323,8 +324,9 @@ func FromResult(r fsm.Result) error {
 	return e
 }
 
-// QuotaReached returns the message for a vault whose quota, in percent, allows only the given
-// amount of a limit. The name of the limit may be empty.
+// QuotaReached returns the error message for a vault that has reached its quota. The quota argument
+// is the vault's share of a limit, in percent, and amount is that share as an absolute number. The
+// limit argument names the limit, and may be empty.
 func QuotaReached(vault string, quota uint32, amount int64, limit string) string {
 	next := fmt.Sprintf("a cluster-wide SecurityEngineer can raise it with `hizo vault delegate %s --quota PERCENT`",
 		vault)
@@ -377,8 +379,8 @@ func Newf(reason, format string, args ...any) *Error {
 	return &Error{Reason: reason, Message: fmt.Sprintf(format, args...)}
 }
 
-// LacksObject reports whether err is a NOT_FOUND or EXISTS error whose message does not yet say
-// which object is missing or already exists.
+// LacksObject reports whether err is a NOT_FOUND or EXISTS error whose message does not name the
+// object in question. WithObject adds the name.
 func LacksObject(err error) bool {
 	if err == nil {
 		return false

@@ -111,8 +111,9 @@ var internal = map[string][]string{
 	"../../crypto/shares": {"ErrTooFew", "ErrProof"},
 }
 
-// If a leader loses and regains leadership during a backup, Apply rejects the backup's command
-// because of its old term. Clients must see that as a retryable error.
+// A backup proposes a Raft command that is tied to the leader's term. If the leader loses and
+// regains leadership in the meantime, the state machine rejects the command. Clients must see this
+// rejection as a retryable error.
 func TestSupersededInternalCommands(t *testing.T) {
 	for code, want := range map[fsm.Code]string{
 		fsm.CodeFenced: hizov1.ReasonSuperseded, fsm.CodeSuperseded: hizov1.ReasonSuperseded,

@@ -387,8 +387,9 @@ func (c *Cluster) Vault(name string) {
 	}
 }
 
-// Team creates and delegates a vault with the given allowlist, and logs in a new user who is a
-// SecurityEngineer only there.
+// Team creates a vault and delegates its administration, with allow as the delegation's allowlist.
+// It then creates the user named lead, who has the SecurityEngineer role only in that vault, and
+// returns that user's session.
 func (c *Cluster) Team(vault, lead string, allow ...string) *Session {
 	c.T.Helper()
 	c.Vault(vault)

@@ -193,9 +193,9 @@ func (h *Hasher) Verify(ctx context.Context, hash string, password []byte) (bool
 	return h.verify(ctx, h.logins, hash, password)
 }
 
-// VerifyThrottled is like Verify, but for clients from networks without a recent successful login.
-// These clients share at most half of the hashing capacity, so that password guessing cannot delay
-// other logins. Each network may queue only a few calls.
+// VerifyThrottled is like Verify, but for clients whose network has had no recent successful login.
+// Together, these clients may use at most half of the hashing capacity, so that password guessing
+// cannot delay other logins. Each network may queue only a few calls.
 func (h *Hasher) VerifyThrottled(ctx context.Context, from limit.Client, hash string, password []byte) (bool, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)

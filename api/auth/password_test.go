@@ -197,8 +197,8 @@ func TestConcurrencyIsBounded(t *testing.T) {
 	})
 }
 
-// TestChangesTakeNothingFromLogins checks that password changes use neither the slots nor the queue
-// of logins.
+// TestChangesTakeNothingFromLogins checks that password changes do not count against the limits on
+// running and queued hashes for logins.
 func TestChangesTakeNothingFromLogins(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := newHasher(t, cheap, 1)
@@ -347,8 +347,8 @@ func BenchmarkVerify(b *testing.B) {
 	}
 }
 
-// TestPasswordGuessesDelayNoOtherUser: guesses from a few networks take at most half of the slots,
-// and leave room in the queue for other unauthenticated clients.
+// TestPasswordGuessesDelayNoOtherUser checks that password guesses from a few networks use at most
+// half of the hashing capacity, and leave room in the queue for other unauthenticated clients.
 func TestPasswordGuessesDelayNoOtherUser(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := newHasher(t, cheap, 2)

@@ -10,9 +10,10 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// Each watch ranks the nodes in its own random order (see Client.ranked) and connects to the first
-// node. If that node fails, the watch moves to another node, and moves back later. Moving back
-// keeps the watches evenly spread after a rolling restart. A watch misses no events when it moves.
+// Each watch ranks the nodes in its own random order (see Client.ranked) and connects to its
+// top-ranked node. If that node fails, the watch moves to another node, and returns once the
+// preferred node is ready again. Returning keeps the watches evenly spread after a rolling restart.
+// A watch misses no events when it moves.
 
 // affinity holds a call's order of preference among the nodes, and the node that the call currently
 // uses. It is only for calls that any node can serve.
@@ -79,7 +80,7 @@ func (c *Client) awaitPreferredNode(ctx context.Context, p *affinity, leave cont
 	}
 }
 
-// preferred returns the nodes that p prefers to the node that it currently uses.
+// preferred returns the nodes that rank higher than the current node in p's order of preference.
 func (c *Client) preferred(p *affinity) []string {
 	at := p.where()
 	if at == "" {

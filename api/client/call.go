@@ -40,8 +40,8 @@ func (c *Client) invoke(caller context.Context, method string, args, reply any, 
 		k.httpConns = map[string]*conn{}
 		defer k.closeHTTPConns()
 	}
-	// Two deadlines apply. The first limits the search for a node that can serve the call, and the
-	// second limits the whole call.
+	// Two deadlines apply. searchEnd limits the search for a node that can serve the call, and
+	// workEnd limits the whole call.
 	searchEnd, workEnd := k.started.Add(c.cfg.Timeout), k.started.Add(c.workTimeout)
 	deadline, bounded := caller.Deadline()
 	if bounded {
@@ -61,8 +61,9 @@ func (c *Client) invoke(caller context.Context, method string, args, reply any, 
 			c.openSpareConns(k.current)
 			return nil
 		}
-		// The deadlines exclude time spent waiting for a busy node, for the login rate limit, or
-		// for CPU time on this machine.
+		// Extend the deadlines if the call was delayed by a busy node's connection queue, by the
+		// login rate limit, or by CPU starvation on this machine. A deadline set by the caller is
+		// never extended.
 		wait, queued := k.rateLimitWait(fromStatus(err, k.current))
 		queued = (queued || c.newSilence(c.cfg.SuspectAfter).isOwnFault()) && time.Until(k.queueDeadline) > wait
 		queued = (k.awaitTurn(caller) || queued) && !bounded
@@ -80,14 +81,14 @@ func (c *Client) invoke(caller context.Context, method string, args, reply any, 
 	}
 }
 
-// slowAttempt is longer than a node holds a call to wait for an election. If an attempt takes this
-// long, the node itself is slow or hangs.
+// slowAttempt is the duration after which a slow response is blamed on the node itself. It exceeds
+// the time for which a healthy node may delay a call while waiting for a leader election.
 const slowAttempt = 2 * time.Second
 
-// attempt sends the request to one node. It must get a connection before `search` is done, and the
-// response before `end`. It gives up earlier only if the connection breaks, the node stops
-// responding to pings, or another node becomes the leader. It returns sent == false only if the
-// request certainly did not reach the node.
+// attempt sends the request to one node, once. The `search` context limits the wait for a
+// connection, and `end` is the deadline for the response. attempt gives up earlier only if the
+// connection breaks, the node stops responding to pings, or another node becomes the leader. If
+// sent is false, the request certainly did not reach the node.
 func (c *Client) attempt(
 	caller, search context.Context, end time.Time, k *call, args, reply any, opts []grpc.CallOption,
 ) (sent bool, err error) {
@@ -144,7 +145,7 @@ func (c *Client) notice(header metadata.MD) {
 	}
 }
 
-// call holds the state of one RPC across all its attempts.
+// call holds the state of one RPC across all its retries.
 type call struct {
 	c         *Client
 	method    string
@@ -208,8 +209,9 @@ func (k *call) outgoing(ctx context.Context) (context.Context, error) {
 	}
 	md.Set(hizov1.MetaRequestID, k.id)
 	if isMutation(k.method) {
-		// Send the attempt's timestamp. The monotonic clock keeps the timestamps increasing even if
-		// the wall clock is set back.
+		// Send a timestamp that increases with each retry, so that the server can tell a delayed
+		// request from a newer retry. It is derived from the monotonic clock, because the wall
+		// clock may be set back.
 		md.Set(hizov1.MetaAttempt, strconv.FormatInt(k.started.Add(time.Since(k.started)).UnixMicro(), 10))
 	}
 	if k.c.cfg.Pipeline != "" {
@@ -236,8 +238,9 @@ func (k *call) next(ctx context.Context) error {
 	if err := ctx.Err(); err != nil {
 		return k.giveUpError(err)
 	}
-	// On a busy machine, the context's timer may fire late. Until then, attempts would fail at once
-	// and be retried in a tight loop.
+	// Check the deadline directly, because the context's timer may fire late on a busy machine.
+	// Without this check, attempts after the deadline would fail at once and be retried in a tight
+	// loop.
 	if deadline, ok := ctx.Deadline(); ok && time.Until(deadline) <= 0 {
 		return k.giveUpError(context.DeadlineExceeded)
 	}
@@ -387,8 +390,8 @@ func (k *call) handleFailure(ctx context.Context, sent bool, err error) error {
 			return k.finalError(e) // the server's retry delay is too long to wait for
 		}
 		k.wait, k.notLeader = max(k.wait, wait), nil
-		// Mark all nodes as tried, which forces a backoff. Other nodes would only redirect the call
-		// back to the same node.
+		// Mark all nodes as tried, which forces a backoff before the retry. Trying other nodes is
+		// pointless, because they would redirect the call to the node that just asked for a delay.
 		for _, a := range k.candidates() {
 			k.tried[a] = true
 		}
@@ -406,8 +409,9 @@ func (k *call) handleFailure(ctx context.Context, sent bool, err error) error {
 	return nil
 }
 
-// rateLimitWait returns the retry delay that e requests, and whether a job should wait for it (see
-// Config.QueueTimeout). It should if the call is part of the job's start.
+// rateLimitWait returns the retry delay that the server requested in e, and whether the call may
+// wait that long under Config.QueueTimeout. The second result is true if e is a rate limit error
+// and the RPC is one that a job needs in order to start (see startsJob).
 func (k *call) rateLimitWait(e *Error) (time.Duration, bool) {
 	return e.retryAfter(), e.Reason == hizov1.ReasonRateLimited && startsJob(k.method)
 }
@@ -489,18 +493,20 @@ func (k *call) followLeaderHint(text string) {
 	}
 }
 
-// maxGone limits how many unreachable nodes the client lists in a request to the server.
+// maxGone is the maximum number of unreachable nodes that the client reports to the server in one
+// request (see markGone).
 const maxGone = 8
 
-// markGone records that a node refused or broke a connection. Later attempts report these nodes to
-// the server, which may not know yet that the leader is down.
+// markGone records that a connection to a node was rejected or broke. Later retries of the call
+// send the list of unreachable nodes to the server, which may not know yet that the leader is down.
 func (k *call) markGone(name string) {
 	if !slices.Contains(k.gone, name) && len(k.gone) < maxGone {
 		k.gone = append(k.gone, name)
 	}
 }
 
-// markResponsive records that a node has responded, and removes it from k.gone.
+// markResponsive records that a node has responded, and removes it from k.gone, the list of
+// unreachable nodes.
 func (k *call) markResponsive(addr string) {
 	k.responded = true
 	k.c.markHealthy(addr)

@@ -11,9 +11,9 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// finalError returns the error for a call that the cluster has rejected. The result is e, unless an
-// earlier attempt may have changed the cluster's state. In that case the result is an
-// *UnknownOutcomeError.
+// finalError returns the error to report after the cluster has rejected a call with e. If an
+// earlier attempt of the call may have changed the cluster's state, it returns an
+// *UnknownOutcomeError. Otherwise it returns e.
 func (k *call) finalError(e *Error) error {
 	if k.unknown && isMutation(k.method) {
 		return k.giveUpError(e)
@@ -61,7 +61,8 @@ func (k *call) giveUpError(cause error) error {
 				e = barrier
 			}
 			for _, rejection := range k.rejected {
-				// a sealed node is the likely cause, so report that instead
+				// If a node reported that it is sealed, that probably explains the missing leader,
+				// so return that node's error instead.
 				if rejection.Reason == hizov1.ReasonSealed {
 					e = rejection
 				}
@@ -77,7 +78,7 @@ func (k *call) giveUpError(cause error) error {
 	}
 }
 
-// codeOf returns the code of a call whose context has ended with the given error.
+// codeOf returns the gRPC status code for a context error.
 func codeOf(cause error) codes.Code {
 	if errors.Is(cause, context.Canceled) {
 		return codes.Canceled
@@ -85,8 +86,9 @@ func codeOf(cause error) codes.Code {
 	return codes.DeadlineExceeded
 }
 
-// awaitsLeader reports whether the last redirect names a leader that has neither failed nor
-// redirected the call itself. That leader may just be slow.
+// awaitsLeader reports whether the call was still waiting for a leader that may just be slow. That
+// is the case if a node redirected the call to a leader, and that leader has not yet failed or sent
+// a redirect of its own.
 func (k *call) awaitsLeader() bool {
 	if k.notLeader == nil || k.c.pinned {
 		return false
@@ -97,8 +99,8 @@ func (k *call) awaitsLeader() bool {
 		!slices.ContainsFunc(addrs, func(a string) bool { return k.redirected[a] })
 }
 
-// leaderUnreachableError explains why the client cannot reach the leader that the nodes redirect
-// to. It returns nil if no such reason is known.
+// leaderUnreachableError returns an error that explains why the client cannot connect to the leader
+// named in the last redirect. It returns nil if the cause is not known.
 func (k *call) leaderUnreachableError() *Error {
 	if k.notLeader == nil {
 		return nil

@@ -50,8 +50,8 @@ func TestManyCallsLeaveAHangingLeaderTogether(t *testing.T) {
 	})
 }
 
-// A request that gRPC can't encode is the caller's error. It is not retried, and no node is
-// suspended.
+// If gRPC can't encode a request, the call fails immediately. The client does not retry it, and
+// does not mark any node as unhealthy.
 func TestWhatCannotBeSentIsToldAtOnce(t *testing.T) {
 	ca := newAuthority(t)
 	n := newNode(t, ca, ok)
@@ -130,8 +130,8 @@ func TestNameServerIsNotWaitedForWhileNodesRespond(t *testing.T) {
 	}
 }
 
-// With a slow HSM, a TLS handshake can take longer than ConnectTimeout. The handshake keeps running
-// across attempts.
+// With a slow HSM, a TLS handshake can take longer than ConnectTimeout. The handshake must continue
+// in the background while the call retries, so that a later retry can use the connection.
 func TestConnectionsMayTakeLongerThanAttempts(t *testing.T) {
 	ca := newAuthority(t)
 	n := newNode(t, ca, ok)
@@ -152,8 +152,8 @@ func TestConnectionsMayTakeLongerThanAttempts(t *testing.T) {
 	}
 }
 
-// A stream that was idle for longer than Config.Timeout fails over like one that has just been
-// opened.
+// A stream can still fail over to another node after it has been idle for longer than
+// Config.Timeout.
 func TestQuietStreamFailsOver(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ca := newAuthority(t)
@@ -299,7 +299,7 @@ func TestWhyTheLeaderIsOutOfReach(t *testing.T) {
 	})
 }
 
-// Canceling a call does not suspend the leader.
+// If the caller cancels a call, the client does not mark the leader as unhealthy.
 func TestCancelingIsNotTheLeadersFault(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ca := newAuthority(t)

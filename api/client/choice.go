@@ -180,7 +180,8 @@ type leaderSearch struct {
 // findOtherLeader returns the leader's address if the leader is a node other than n. Otherwise it
 // returns "".
 func (c *Client) findOtherLeader(ctx context.Context, n *conn) string {
-	// A node that serves other calls is only slow, and probes would add to its load.
+	// Skip the search if another call to n succeeded recently. The node is then slow rather than
+	// hung, and probes would only add to its load.
 	if last := n.succeeded.Load(); c.pinned || last != nil && time.Since(*last) < c.cfg.SuspectAfter*9/10 {
 		return ""
 	}

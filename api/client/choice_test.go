@@ -15,7 +15,8 @@ func clientOf(t *testing.T, addrs ...string) *Client {
 	return c
 }
 
-// Watches spread over the nodes, and adding a node moves only its fair share of them.
+// Watches are spread evenly over the nodes. When a node is added, only a proportional share of the
+// watches moves to it.
 func TestWatchesSpread(t *testing.T) {
 	addr := func(i int) string { return fmt.Sprintf("10.0.0.%d:7902", i) }
 	three, four := clientOf(t, addr(1), addr(2), addr(3)), clientOf(t, addr(1), addr(2), addr(3), addr(4))
@@ -67,7 +68,8 @@ func TestSuspendedNodesComeLast(t *testing.T) {
 	}
 }
 
-// A client pinned to one node learns no other, and the number of learned addresses is bounded.
+// A client learns only a limited number of leader addresses from redirects. A client that is pinned
+// to one node learns none.
 func TestHintsAreBounded(t *testing.T) {
 	c := clientOf(t, "10.0.0.1:1")
 	for i := range 100 {

@@ -43,9 +43,11 @@ type Config struct {
 	PinnedKey *[32]byte
 	// Clock returns the current time, for verifying the nodes' certificates. Default: time.Now.
 	Clock func() time.Time
-	// Token returns the token for each attempt. It may be nil if no call needs a token.
+	// Token is called before each request, including retries, to get the bearer token. It may be
+	// nil if no call needs a token.
 	Token TokenSource
-	// DiscardToken, if set, makes Token try to get a new token. See Client.DiscardToken.
+	// DiscardToken, if set, is called after the cluster rejects a token (see Client.DiscardToken).
+	// It should make the Token function obtain a new one.
 	DiscardToken func()
 	// Pipeline names the job definition (VAULT/NAME) that the caller runs. Users must set it to
 	// receive a job's secrets, obtain leases, or register as a consumer of a secret. Workloads can
@@ -56,11 +58,12 @@ type Config struct {
 	// Timeout bounds a call whose context has no deadline. If it is not set, a call gets 30 seconds
 	// to find a node that can serve it, and up to two minutes while that node is working on it.
 	Timeout time.Duration
-	// ConnectTimeout is how long an attempt waits for a connection. There is no such limit on the
-	// request itself, because a retry would discard the work that a slow node has done.
+	// ConnectTimeout is how long the client waits for a connection to one node. It does not apply
+	// once the request is sent, because aborting and retrying would discard the work that a slow
+	// node has done.
 	ConnectTimeout time.Duration
-	// SuspectAfter is how long an attempt may take before the client asks the other nodes whether
-	// one of them is the leader.
+	// SuspectAfter is how long the client waits for a node's response before it suspects a leader
+	// change, and asks the other nodes whether one of them is the leader.
 	SuspectAfter time.Duration
 	// Patience is how long a call keeps retrying while no node is reachable, or while a restarted
 	// cluster is still sealed.
@@ -68,9 +71,9 @@ type Config struct {
 	// BackoffBase and BackoffMax bound the pause that a call takes each time it has tried all
 	// addresses without success.
 	BackoffBase, BackoffMax time.Duration
-	// QueueTimeout is how long a call may wait for a busy node or for the login rate limit, in
-	// addition to Timeout. It does not extend a context's deadline. Set it only for jobs, which may
-	// start by the thousands at once.
+	// QueueTimeout is extra time, in addition to Timeout, that a call may spend waiting for a busy
+	// node or for the login rate limit. It does not extend a context's deadline. Set it only in
+	// clients that start jobs, because thousands of jobs may start at once.
 	QueueTimeout time.Duration
 	// Notice is called with any message from the cluster that should be shown to the user. The
 	// cluster repeats the same message with every response.

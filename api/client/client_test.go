@@ -185,7 +185,8 @@ func TestFailsOverWhenANodeDiesMidCall(t *testing.T) {
 	})
 }
 
-// The port accepts connections, but never completes the handshake.
+// A node whose port accepts connections but never completes the handshake must not use up the
+// call's whole timeout.
 func TestUnresponsivePortDoesNotUseUpTheCall(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ca := newAuthority(t)
@@ -251,8 +252,9 @@ func TestDenialAfterAmbiguityIsUnknown(t *testing.T) {
 		t.Errorf("got %T: %v", err, err)
 	}
 	oneID(t, 2, n)
-	// A conflict on the retry is a definite failure. If the first attempt had taken effect, the
-	// state machine would have recognized the request ID instead of reporting a conflict.
+	// If a retry fails with a conflict, the mutation definitely was not applied. Had the first
+	// attempt been applied, the state machine would have recognized the request ID as a duplicate
+	// instead of reporting a conflict.
 	n = newNode(t, ca, func(_ context.Context, attempt int) error {
 		if attempt == 1 {
 			return status.Error(codes.Unavailable, "connection lost")
@@ -365,7 +367,8 @@ func TestSealedLeaderIsTold(t *testing.T) {
 		})
 		follower := newVirtualNode(t, ca, func(context.Context, int) error { return notLeader(leader.addr) })
 		c := newClient(t, ca, func(cfg *client.Config) { cfg.BackoffBase = 10000 * time.Hour }, leader, follower)
-		// the client waits until the deadline, as the sealed leader may transfer leadership
+		// The client keeps retrying until the deadline, because a sealed leader may transfer
+		// leadership to another node.
 		ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
 		defer cancel()
 		if _, err := c.Secrets().Put(ctx, &hizov1.PutRequest{}); !client.IsReason(err, hizov1.ReasonSealed) {
@@ -378,8 +381,9 @@ func TestNoLeaderUntilTheDeadline(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ca := newAuthority(t)
 		n := newVirtualNode(t, ca, func(context.Context, int) error { return notLeader("") })
-		// The long backoff makes the deadline expire between two attempts. If it expired during an
-		// attempt, the client would correctly report an unknown outcome.
+		// The long backoff makes the deadline expire while the client waits to retry. If it expired
+		// while a request was in flight, the client would report an unknown outcome instead of the
+		// error that this test expects.
 		c := newClient(t, ca, func(cfg *client.Config) { cfg.BackoffBase = 10000 * time.Hour }, n)
 		ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
 		defer cancel()

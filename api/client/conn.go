@@ -22,7 +22,7 @@ import (
 )
 
 // conn is a connection to one node. It tracks three things that gRPC does not expose: whether a
-// request was sent, why connecting failed, and which node responds.
+// request was sent, why connecting failed, and the identity of the node at the other end.
 type conn struct {
 	addr  string
 	key   string           // key in Client.conns
@@ -35,7 +35,8 @@ type conn struct {
 	succeeded atomic.Pointer[time.Time]
 	users     int // number of attempts that use the connection; guarded by Client.mu
 
-	// expiry of the node's latest notice that this connection is queued (hizov1.QueueNotice)
+	// A busy node queues new connections, and sends hizov1.QueueNotice while they wait. queuedUntil
+	// is when the latest notice for this connection expires.
 	queuedUntil atomic.Pointer[time.Time]
 }
 
@@ -70,9 +71,9 @@ const keepalivePeriod = 10 * time.Second
 
 var errClosed = errors.New("the client is closed")
 
-// maxUsersPerConn is the number of calls on a connection at which new streams switch to another
-// connection. It is half of a node's limit of 128 calls per connection, so that long-lived streams
-// leave room for unary calls.
+// maxUsersPerConn limits the calls on one connection: once a connection has this many, new streams
+// use another connection. The value is half of the server's limit of 128 calls per connection, so
+// that long-lived streams leave room for unary calls.
 const maxUsersPerConn = 64
 
 // conn returns the connection to addr, creating it if needed. A stream gets an additional
@@ -137,8 +138,10 @@ func (c *Client) dial(ctx context.Context, addr string) (net.Conn, error) {
 	return outbound.Dial(ctx, c.route(c.nameOf(addr)), addr)
 }
 
-// route returns how the client reaches a node, given as HOST:PORT before DNS resolution. If all of
-// Config.Addrs are reached directly, so is any leader that they name, even if NO_PROXY lacks it.
+// route decides whether to connect to a node directly or through a proxy. The name is HOST:PORT,
+// before DNS resolution. If no address in Config.Addrs needs a proxy, route always chooses a direct
+// connection. This way, a leader address learned from a redirect does not have to be listed in
+// NO_PROXY.
 func (c *Client) route(name string) outbound.Route {
 	if !slices.ContainsFunc(c.cfg.Addrs, func(a string) bool { return outbound.HTTPS.For(a) != outbound.Direct }) {
 		return outbound.Direct
@@ -253,8 +256,8 @@ func (c *Client) replaceConn(addr string) {
 	}
 }
 
-// release marks the end of one call's use of a connection. If the connection was dropped, the last
-// release closes it.
+// release decrements the connection's reference count. If the connection has been dropped and is
+// now unused, release closes it.
 func (c *Client) release(n *conn) {
 	c.mu.Lock()
 	n.users--
@@ -268,8 +271,8 @@ func (c *Client) release(n *conn) {
 	}
 }
 
-// closeStaleConns closes unused connections to addresses that no name resolves to anymore. The
-// caller must hold c.mu.
+// closeStaleConns closes idle connections whose address no longer belongs to any known host name.
+// The caller must hold c.mu.
 func (c *Client) closeStaleConns() {
 	for key, n := range c.conns {
 		if n.users > 0 || n.addr == c.leader || slices.ContainsFunc(c.names, func(m *name) bool {

@@ -15,8 +15,8 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// DefaultConsumerTTL is how long a consumer may go without a heartbeat before secret rotations stop
-// waiting for it.
+// DefaultConsumerTTL is the default for ConsumerConfig.TTL. A secret rotation waits for each
+// consumer of the old version, but stops waiting for one that has sent no heartbeat within its TTL.
 const DefaultConsumerTTL = 5 * time.Minute
 
 // ConsumerConfig configures a Consumer.

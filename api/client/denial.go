@@ -6,9 +6,9 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// IsDenial reports whether err means that the caller must stop serving the values that it asked
-// for, and discard its copies. That is so if the caller has no token (ErrNoToken), and for every
-// *Error that is not an outage, including one with a reason that this package does not know.
+// IsDenial reports whether err means that access is denied. The caller must then stop serving the
+// secret values that it requested, and discard its copies. ErrNoToken is a denial. So is every
+// *Error for which IsOutage is false, even one whose reason this package does not know.
 func IsDenial(err error) bool {
 	if e, ok := errors.AsType[*Error](err); ok {
 		return !IsOutage(e)
@@ -16,10 +16,11 @@ func IsDenial(err error) bool {
 	return errors.Is(err, ErrNoToken)
 }
 
-// IsOutage reports whether err is an *Error that says nothing about the caller's access: the
-// cluster was unreachable or could not serve the request. Values fetched earlier may stay in use.
+// IsOutage reports whether err is an *Error that means that the cluster was unreachable or could
+// not serve the request. An outage does not revoke access, so the caller may keep using secret
+// values that it fetched earlier.
 //
-// The Python package has the same list (api/python/src/hizo/_errors.py).
+// The Python package has the same list of outage reasons (api/python/src/hizo/_errors.py).
 func IsOutage(err error) bool {
 	e, ok := errors.AsType[*Error](err)
 	if !ok {
@@ -38,8 +39,8 @@ func IsOutage(err error) bool {
 	return false
 }
 
-// DiscardToken calls Config.DiscardToken if err means that the cluster has rejected the token, and
-// reports whether err means that.
+// DiscardToken reports whether err means that the cluster has rejected the client's token. If so,
+// it also calls Config.DiscardToken, if that is set.
 func (c *Client) DiscardToken(err error) bool {
 	rejected := IsReason(err, hizov1.ReasonUnauthenticated)
 	if rejected && c.cfg.DiscardToken != nil {

@@ -12,7 +12,8 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// A new error reason fails this test until it is listed in IsOutage or here.
+// Every error reason must be classified as either an outage (in IsOutage) or a denial (in the list
+// below). This test fails if a new reason is in neither list.
 func TestEveryReasonIsDenialOrOutage(t *testing.T) {
 	denials := []string{
 		hizov1.ReasonUnauthenticated, hizov1.ReasonPermissionDenied, hizov1.ReasonPasskeyNeeded, hizov1.ReasonNotFound,

@@ -22,8 +22,8 @@ const (
 	ReasonTimeout     = "TIMEOUT"     // the context timed out or was canceled
 )
 
-// Error says why a call failed. On its own, it means that the call changed nothing. An
-// *UnknownOutcomeError can wrap an Error, so check for *UnknownOutcomeError first.
+// Error describes why a call failed. It normally means that the call changed nothing. The exception
+// is an Error that is wrapped in an *UnknownOutcomeError, so check for *UnknownOutcomeError first.
 type Error struct {
 	Reason   string            // a Reason constant of hizov1 or this package; empty if the server sent none
 	Message  string            // human-readable text that says what to do next
@@ -148,9 +148,9 @@ func classifyError(e *Error) retryAction {
 }
 
 // precedesDeduplication reports whether the cluster can return this error reason before it checks
-// for duplicate requests. If so, the error does not prove that earlier attempts failed. For
-// example, retrying a successful logout returns UNAUTHENTICATED, because the token is already
-// revoked.
+// for duplicate request IDs. If a retry fails with one of these reasons, an earlier attempt may
+// still have succeeded. For example, retrying a successful logout returns UNAUTHENTICATED, because
+// the token is already revoked.
 func precedesDeduplication(reason string) bool {
 	switch reason {
 	case hizov1.ReasonUnauthenticated, hizov1.ReasonPermissionDenied, hizov1.ReasonRequestExpired,

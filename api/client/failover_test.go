@@ -227,8 +227,8 @@ func TestSlowLeaderIsWaitedFor(t *testing.T) {
 	})
 }
 
-// A follower that forwards to the same leader is not mistaken for a new leader. Otherwise a slow
-// login would be restarted until it is rate-limited.
+// If a follower proxies connections to a slow leader, the client must not mistake that follower for
+// a new leader. Otherwise it would keep restarting a slow login until it hit the rate limit.
 func TestSlowLeaderAtTwoAddresses(t *testing.T) {
 	ca, w := newAuthority(t), newNetwork()
 	var asked atomic.Int64
@@ -288,8 +288,8 @@ func TestElectionOutlastsTheCall(t *testing.T) {
 	})
 }
 
-// A client that saw the leader fail tells the followers, so that they hold the call until the
-// election instead of redirecting it to the old leader.
+// A client that saw the leader fail reports this in its requests to the followers. The followers
+// then delay the call until a new leader is elected, instead of redirecting it to the old leader.
 func TestNodesAreToldWhoIsGone(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ca, w := newAuthority(t), newNetwork()
@@ -325,8 +325,8 @@ func TestNodesAreToldWhoIsGone(t *testing.T) {
 	})
 }
 
-// A node that has just become the leader may name itself in its hint. The client retries that node
-// immediately.
+// A node that has just become the leader may redirect a call to itself. The client then retries
+// that node immediately.
 func TestNodeThatNamesItself(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ca := newAuthority(t)
@@ -341,7 +341,7 @@ func TestNodeThatNamesItself(t *testing.T) {
 		if err := whoAmI(t, c); err != nil {
 			t.Fatal(err)
 		}
-		// A node that keeps naming itself is retried with backoff.
+		// If a node keeps redirecting to itself, the client retries with backoff.
 		always := newVirtualNode(t, ca, nil)
 		always.respond = func(context.Context, int) error { return notLeader(always.addr) }
 		c = newClient(t, ca, func(cfg *client.Config) { cfg.BackoffBase = 10000 * time.Hour }, always)
@@ -475,9 +475,10 @@ func TestSpareConnections(t *testing.T) {
 	})
 }
 
-// The client can reach only one address, and the node behind it has transferred leadership. The
-// client must reconnect, because a new connection to that address is forwarded or load-balanced to
-// the leader. On the old connection, it would keep being redirected to an unreachable address.
+// The client can reach only one address, such as a load balancer, and the node that it is connected
+// to loses leadership. The client must reconnect, because a new connection to the same address is
+// routed to the new leader. On the old connection, the client would keep being redirected to an
+// address that it cannot reach.
 func TestOneAddressForAllNodes(t *testing.T) {
 	ca, w := newAuthority(t), newNetwork()
 	led := newNode(t, ca, func(_ context.Context, attempt int) error {

@@ -113,8 +113,8 @@ func carry(to, from net.Conn, delay time.Duration) {
 }
 
 // A new client reaches a distant leader in the minimum number of round trips, even if other nodes
-// are closer. It never reports the leader as unreachable, because the other nodes would then wait
-// for an election.
+// are closer. It must not tell those nodes that the leader is unreachable, because they would then
+// delay the call to wait for an election.
 func TestFarLeaderIsWaitedFor(t *testing.T) {
 	for name, tc := range map[string]struct {
 		leader time.Duration

@@ -73,8 +73,9 @@ func (k *call) closeHTTPConns() {
 	}
 }
 
-// invoke sends one request with the outgoing metadata of ctx. It fails if the node sends nothing for
-// the duration `silence`. Its errors are gRPC status errors.
+// invoke sends one request with the outgoing gRPC metadata of ctx. The `silence` argument is an
+// idle timeout: invoke fails if the node sends nothing for that long. All errors are gRPC status
+// errors.
 func (h *httpConn) invoke(
 	ctx context.Context, silence time.Duration, agent, method string, args, reply any,
 ) (metadata.MD, error) {

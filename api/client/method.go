@@ -30,8 +30,8 @@ func tokenOptional(method string) bool { return method == hizov1.ClusterService_
 // isMutation reports whether a method changes state, so that an unknown outcome matters.
 func isMutation(method string) bool { return !hizov1.Repeatable(method) }
 
-// sentOnce reports whether a method must never be retried. Only the Init RPC qualifies: once the
-// cluster is initialized, a retry returns an error instead of the original response.
+// sentOnce reports whether a method must never be retried. This is true only for the Init RPC: once
+// the cluster is initialized, a retry returns an error instead of the original response.
 func sentOnce(method string) bool { return method == hizov1.ClusterService_Init_FullMethodName }
 
 func needsToken(method string) bool { return !slices.Contains(tokenless, method) }
@@ -39,8 +39,8 @@ func needsToken(method string) bool { return !slices.Contains(tokenless, method)
 // allowsFollower reports whether any node can serve a method, not only the leader.
 func allowsFollower(method string) bool { return method == hizov1.WatchService_Watch_FullMethodName }
 
-// isLongRunning reports whether callers give a method a deadline of minutes or hours. Finding the
-// leader must not take longer than Config.Timeout even then.
+// isLongRunning reports whether a method may run for minutes or hours. For these methods, the
+// search for the leader is limited by Config.Timeout rather than by the caller's long deadline.
 func isLongRunning(method string) bool {
 	return method == hizov1.BackupService_CreateBackup_FullMethodName ||
 		method == hizov1.BackupService_ListBackups_FullMethodName

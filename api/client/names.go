@@ -51,7 +51,7 @@ func (c *Client) newName(text string) *name {
 }
 
 // findName returns the known name with this HOST:PORT text, or nil. The caller must hold c.mu,
-// unless c is not shared yet.
+// except while c is being constructed.
 func (c *Client) findName(text string) *name {
 	for _, n := range c.names {
 		if n.text == text {

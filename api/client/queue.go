@@ -63,9 +63,9 @@ func (n *conn) isQueued() bool {
 	return until != nil && time.Now().Before(*until)
 }
 
-// stayIfQueued checks whether one of the given connections is waiting in a busy node's queue. If
-// so, it selects that connection for the call, and returns an error that wraps errQueued. The
-// caller must then call awaitTurn.
+// stayIfQueued keeps the call at a busy node that has queued one of the connections in begun. If
+// there is a queued connection, stayIfQueued selects it for the call and returns an error that
+// wraps errQueued. The caller must then call awaitTurn to wait for the node.
 func (k *call) stayIfQueued(begun []*conn) error {
 	i := slices.IndexFunc(begun, (*conn).isQueued)
 	if i < 0 || time.Now().After(k.queueDeadline) {
@@ -81,10 +81,10 @@ func (k *call) stayIfQueued(begun []*conn) error {
 	return &ConnectError{Addr: k.current, Err: errQueued}
 }
 
-// awaitTurn waits while the last attempt's connection is in a busy node's queue. The wait ends
-// early if the connection fails or the node stops sending queue notices. The result tells the
-// caller whether to restart the call's timeout. It is false if no connection was queued, ctx is
-// done, or Config.QueueTimeout has expired.
+// awaitTurn blocks while the call's connection is waiting in a busy node's queue. It returns early
+// if the connection fails or the node stops sending queue notices. It reports whether the caller
+// should restart the call's timeout. The result is false if no connection was queued, ctx is done,
+// or Config.QueueTimeout has expired.
 func (k *call) awaitTurn(ctx context.Context) bool {
 	n := k.queued
 	if n == nil {
@@ -113,17 +113,19 @@ func (e *ConnectError) wasClosed() bool {
 	return errors.Is(e.Err, io.EOF) || ok && !op.Timeout() && (op.Op == "read" || op.Op == "write")
 }
 
-// suggestsOverload reports whether a connection timed out or was closed. During a burst, that may
-// only mean that the node or this machine is overloaded.
+// suggestsOverload reports whether a connection timed out or was closed by the node. During a burst
+// of connections, these errors may mean that the node or this machine is overloaded, rather than
+// that the node is down.
 func (e *ConnectError) suggestsOverload() bool {
 	return e.wasClosed() || errors.Is(e.Err, errSlow) || os.IsTimeout(e.Err)
 }
 
-// maxExcuses limits how many consecutive timeouts the client attributes to its own lack of CPU time
-// instead of to the node.
+// maxExcuses is how many consecutive timeouts the client may blame on CPU starvation of its own
+// process. Further timeouts are blamed on the node.
 const maxExcuses = 4
 
-// `silence` decides whether a timeout is caused by the node or by this process's lack of CPU time.
+// `silence` decides whom to blame when a node does not respond in time: the node, or CPU starvation
+// of this process.
 type silence struct {
 	period  time.Duration
 	excuses int // how many more timeouts may be attributed to this process
@@ -151,8 +153,8 @@ func (s *silence) isOwnFault() bool {
 	return true
 }
 
-// mayOutwait reports whether err says that the nodes were too slow, and a job has time left to try
-// again.
+// mayOutwait reports whether the call should be retried after err. This is the case if err is a
+// timeout and Config.QueueTimeout has not yet expired.
 func (k *call) mayOutwait(err error) bool {
 	e, ok := errors.AsType[*Error](err)
 	return ok && e.Reason == ReasonTimeout && time.Now().Before(k.queueDeadline)

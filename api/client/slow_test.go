@@ -66,7 +66,8 @@ func TestNoMethodIsRestartedOnASlowNode(t *testing.T) {
 	})
 }
 
-// A timeout names the slow node, and not an election that ended long before.
+// If a call times out at a slow node, the error blames that node. It must not blame a leader
+// election that ended long before.
 func TestTimeoutNamesTheSlowNode(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ca := newAuthority(t)
@@ -86,7 +87,8 @@ func TestTimeoutNamesTheSlowNode(t *testing.T) {
 	})
 }
 
-// Only a node that works on the call extends the default timeout.
+// The default timeout is extended only while a node is processing the call, not while the client is
+// searching for a leader.
 func TestSearchForALeaderIsNotExtended(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ca := newAuthority(t)
@@ -102,7 +104,8 @@ func TestSearchForALeaderIsNotExtended(t *testing.T) {
 	})
 }
 
-// A follower names the leader, and the call ends before the leader has accepted a connection.
+// A follower redirects the call to the leader, but the call times out before the leader accepts the
+// connection. The error must not claim that the cluster has no leader.
 func TestSlowLeaderIsNotReportedAsMissing(t *testing.T) {
 	for _, timeout := range []time.Duration{100 * time.Millisecond, time.Second, 4 * time.Second} {
 		synctest.Test(t, func(t *testing.T) {
@@ -151,8 +154,8 @@ func TestSilentNodeDoesNotUseUpTheCall(t *testing.T) {
 	})
 }
 
-// A job's only call uses HTTP/1.1. It waits while the node sends interim responses, and retries if
-// the node is silent.
+// A job that makes only one call sends it over HTTP/1.1. The client keeps waiting as long as the
+// node sends interim (1xx) responses, and retries if the node sends nothing.
 func TestJobStartTellsASlowNodeFromASilentOne(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ca := newAuthority(t)

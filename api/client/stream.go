@@ -42,7 +42,8 @@ type stream struct {
 	done    error
 	attempt context.Context // context of the inner stream
 	opened  time.Time       // when the inner stream was opened
-	// stops monitoring the attempt for a hanging node; called at the first response
+	// stopMonitor stops checking whether the node hangs. It is called when the first response
+	// arrives.
 	stopMonitor func()
 }
 

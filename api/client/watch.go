@@ -19,9 +19,11 @@ type ChangeKind string
 
 // Kinds of change.
 const (
-	// first event of a watch without a cursor; Change.Current lists the current versions
+	// ChangeStart is the first event of a watch that was started without a cursor. Change.Current
+	// lists the current versions.
 	ChangeStart ChangeKind = "start"
-	// changes may have been missed; Change.Current lists the current versions
+	// ChangeReset means that the watch may have missed changes. Change.Current lists the current
+	// versions.
 	ChangeReset     ChangeKind = "start-over"
 	ChangeHeartbeat ChangeKind = "heartbeat" // nothing changed; the event only carries a newer cursor
 	ChangePut       ChangeKind = "put"       // a new version was stored and is current
@@ -221,7 +223,8 @@ func (w *watcher) stream(ctx context.Context) (received bool, err error) {
 
 // changes converts one watch message to a list of changes. Only the last change carries the
 // message's cursor. Earlier changes carry `before`, the cursor of the previous message. A watch
-// that resumes mid-message may therefore repeat changes, but never skips any.
+// that resumes from one of those earlier changes gets the whole message again, so it may repeat
+// changes but never skips any.
 func changes(m *hizov1.WatchResponse, before string) []Change {
 	var list []Change
 	if p := m.GetPosition(); p != nil {

@@ -45,7 +45,7 @@ func TestCursorsOfChanges(t *testing.T) {
 	}
 }
 
-// Only transient errors reopen a stream.
+// A watch reopens its stream only after transient errors.
 func TestWatchGivesUp(t *testing.T) {
 	w := &watcher{}
 	for reason, longRunning := range map[string]bool{

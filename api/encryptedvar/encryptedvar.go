@@ -124,9 +124,10 @@ func Parse(text string) (*Variable, error) {
 	return s, nil
 }
 
-// ID identifies an encrypted variable and all copies that Reencrypt makes of it. Revocations name
-// the ID. It consists of the nonce and the expiry, which the encryption authenticates. Because the
-// expiry is part of the ID, a revocation lasts as long as every copy that it applies to.
+// ID identifies an encrypted variable and all copies that Reencrypt makes of it. Variables are
+// revoked by ID. The ID consists of the nonce and the expiry, both of which the encryption
+// authenticates. All copies with the same ID therefore expire at the same time, and a revocation
+// lasts until then.
 type ID [IDSize]byte
 
 // ParseID parses the result of ID.String, or returns ErrID.
@@ -219,8 +220,8 @@ func (p Target) check() error {
 	return err
 }
 
-// CheckExpiry returns ErrExpiry unless `expires` (Unix seconds) is later than `now` by at most
-// MaxLifetime.
+// CheckExpiry checks that `expires` (Unix seconds) is after `now`, and at most MaxLifetime after
+// it. If not, it returns ErrExpiry.
 func CheckExpiry(now time.Time, expires int64) error {
 	if at := time.Unix(expires, 0); !at.After(now) || at.After(now.Add(MaxLifetime)) {
 		return ErrExpiry

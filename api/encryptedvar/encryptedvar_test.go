@@ -132,8 +132,8 @@ func TestOneSpelling(t *testing.T) {
 	}
 }
 
-// next returns the base64 digit that differs from c only in the lowest bit, which is unused in the
-// last digit of an incomplete group.
+// next returns the base64 digit that differs from c only in the lowest bit. If c is the last digit
+// of an incomplete base64 group, that bit carries no data.
 func next(c byte) byte {
 	const alphabet = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_"
 	return alphabet[strings.IndexByte(alphabet, c)^1]

@@ -30,7 +30,8 @@ func text(i, n int) string {
 	return strings.Repeat("x", n-len(s)) + s
 }
 
-// The test overfills each cache while measuring the heap, and checks the limits in docs/reference/limits.md.
+// The test overfills each cache, and checks that its heap usage stays within the limit documented
+// in docs/reference/limits.md.
 func TestTablesAreBoundedInBytes_Slow(t *testing.T) {
 	principal := func(i int) string { return "workload/" + text(i, 64) + "/" + text(i, 64) }
 	addr := func(i int) netip.Addr {

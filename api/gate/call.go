@@ -24,7 +24,8 @@ type Subject struct {
 	Detail   string          // extra text for the audit record; must not contain secret values
 	Ref      *name.Reference // requested secret field and version; nil unless Action is policy.Inject
 	Granted  bool            // true if the definition of the caller's pipeline allows this access
-	// Shared is true if the access to a secret in another vault goes through a shared upstream.
+	// Shared is true if the secret belongs to another vault, and is accessed through an upstream (a
+	// server that jobs reach through a credential proxy) that is shared across vaults.
 	Shared bool
 	// advice for the error message if the call is denied; set only if Granted is false
 	Hint     string
@@ -36,8 +37,8 @@ func OnSystem(action policy.Action) Subject {
 	return Subject{Action: action, Resource: policy.System()}
 }
 
-// OnVault returns the subject for an action on a vault. If vault is "", the subject is for a list
-// that spans the caller's vaults. Such a list must be built from Result.Vaults.
+// OnVault returns the subject for an action on a vault. An empty vault name is for calls that list
+// items across all of the caller's vaults. Those calls must restrict the list to Result.Vaults.
 func OnVault(action policy.Action, vault string) Subject {
 	if vault == "" {
 		return Subject{Action: action, Resource: policy.AnyVault()}
@@ -55,7 +56,7 @@ type Call struct {
 	Subjects []Subject
 	Self     policy.Action // if set, replaces Subjects with this action on the caller's own identity
 	// Prepare, if set, computes Attempt.Subjects for calls whose actions or resources depend on the
-	// cluster state. It runs in every attempt.
+	// cluster state. It runs again each time the gate retries the call.
 	Prepare func(a *Attempt) error
 	// Mutation is the request message of a call that changes state, or nil for a read-only call. A
 	// mutation needs a request id, so that it takes effect only once even if it is retried.
@@ -77,9 +78,10 @@ type Call struct {
 	// ForLeaseHolders accepts an expired token if the token still has active leases (dynamic
 	// credentials). The state machine limits what an expired token can do.
 	ForLeaseHolders bool
-	// Body builds the Raft command that changes state or releases a secret value. It runs after
-	// authorization in each attempt. If the function is nil, only the audit records are committed.
-	// An error created by Deny is audited as a denial, and any other error as a failure.
+	// Body builds the Raft command that changes state or reads a secret value for the client. It
+	// runs after authorization, and again on each retry. If Body is nil, only the audit records are
+	// committed. If Body returns an error created by Deny, the call is audited as denied. Any other
+	// error is audited as a failure.
 	Body func(a *Attempt) (fsm.Body, error)
 }
 
@@ -95,8 +97,8 @@ type Attempt struct {
 	RequestID [16]byte  // zero for read-only calls
 	Ordering  *Ordering // optional; Call.Body sets it to control the command's position in the Raft log
 	// Entitled exempts the call from Limits.Self, the rate limit for actions that need no
-	// permission. Call.Prepare sets the flag when the caller acts on something it was granted, for
-	// example when it revokes its own lease.
+	// permission. Call.Prepare sets it if the caller acts on something that was issued to the
+	// caller, such as when revoking its own lease.
 	Entitled bool
 
 	gate            *Gate
@@ -108,8 +110,8 @@ type Attempt struct {
 	sentPassword    bool   // whether the request contains a password
 	timed           bool   // whether a policy depends on the time; set by Recheck
 	counted         bool   // whether the call was already charged to the Limits.Self rate limit
-	// stored objects that the authorization depends on; do not append, because attempts share the
-	// slice
+	// reads lists the stored objects that the authorization depends on. The slice is shared with
+	// other Attempts, so do not append to it.
 	reads      []fsm.Read
 	extraReads []fsm.Read // more objects that the decision depends on, added by DependOn
 
@@ -136,7 +138,7 @@ type Ordering struct {
 func (a *Attempt) DependOn(object string) { a.DependOnIndex(object, a.Store.Index(object)) }
 
 // DependOnIndex is like DependOn, for an object that has already been read. The `index` argument is
-// the Raft log index at which the object had last changed when it was read.
+// the object's version as of that read: the Raft log index of its last change.
 func (a *Attempt) DependOnIndex(object string, index uint64) {
 	a.extraReads = append(a.extraReads, fsm.Read{Object: object, Index: index})
 }
@@ -224,9 +226,9 @@ func (res *Result) AuditSequence(subject int) uint64 {
 	return res.Audit + uint64(subject)
 }
 
-// Released returns the n encrypted secret values that the state machine returned for this call.
-// Services must not decrypt values read directly from the store, because those reads are not
-// audited.
+// Released returns the encrypted secret values that the state machine returned for this call. It
+// fails if there are not exactly n. Services must decrypt only these values, and never values read
+// directly from the store, because direct reads are not audited.
 func (res *Result) Released(n int) ([]fsm.VersionData, error) {
 	data, ok := res.Value.([]fsm.VersionData)
 	if !ok || len(data) != n {

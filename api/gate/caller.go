@@ -40,7 +40,7 @@ type httpKey struct{}
 // contain protocol=http.
 func WithHTTP(ctx context.Context) context.Context { return context.WithValue(ctx, httpKey{}, true) }
 
-// withProtocol adds the claim protocol=http.
+// withProtocol adds the entry protocol=http to the claims of an audit record.
 func withProtocol(claims map[string]string) map[string]string {
 	claims["protocol"] = "http"
 	return claims
@@ -89,9 +89,9 @@ func (g *Gate) ReadToken(ctx context.Context, headers []string) (_ context.Conte
 }
 
 // TokenOwner returns the user or workload that owns the call's token, according to this node's
-// state. It returns "" if the owner is disabled, or if the token is unknown, revoked, or expired
-// with no active leases. The result is not fully verified or audited, so use it only for admission
-// control.
+// state. It returns "" if the owner is disabled or the token is invalid. An expired token is still
+// considered valid while it has active leases. The result is not fully verified or audited, so use
+// it only for admission control.
 func (g *Gate) TokenOwner(ctx context.Context) string {
 	o, store := originOf(ctx), g.node.Store()
 	t, ok := store.Token(o.token[:])
@@ -154,8 +154,8 @@ func requestID(ctx context.Context, now int64) ([16]byte, error) {
 	return id, nil
 }
 
-// attemptOf returns the attempt timestamp that the client sent in the hizov1.MetaAttempt header. It
-// returns 0 if the call has no such header or no request ID.
+// attemptOf returns the timestamp in the hizov1.MetaAttempt header, which a client increases with
+// each retry of a request. It returns 0 if the call lacks that header or a request ID.
 func attemptOf(ctx context.Context, request [16]byte) uint64 {
 	if request == [16]byte{} {
 		return 0
@@ -239,12 +239,13 @@ func expired(store *fsm.Store, now, end int64) bool {
 	return min(now, store.Time()+fsm.MaxClockStep.Milliseconds()) >= end
 }
 
-// rejectUnauthenticated counts a call without a valid token, and returns the error for the client.
-// It first confirms that this node is still the leader, because a deposed leader does not know the
-// tokens that the new leader has issued.
+// rejectUnauthenticated counts a call without a valid token for the audit log, and returns the
+// error for the client. It first confirms that this node is still the leader, because a deposed
+// leader does not know the tokens that the new leader has issued.
 //
-// The rate limit does not hide the rejection of a token that this node knows, because the token's
-// holder must discard its values, however much other traffic comes from its address.
+// If the client's address is over its rate limit, the result is normally a rate limit error. But a
+// token that this node recognizes always gets UNAUTHENTICATED, because that error tells the client
+// to discard the secret values that it holds.
 func (g *Gate) rejectUnauthenticated(ctx context.Context, o origin) error {
 	limited := g.limiter.AllowUnauthenticated(o.addr) // the limiter counts its own rejections
 	if limited == nil {
@@ -315,9 +316,10 @@ func (g *Gate) loadCaller(ctx context.Context, a *Attempt, token *fsm.Token, rea
 	if err != nil {
 		return nil, err
 	}
-	// Reject a SecurityEngineer's token from an OAuth device flow login, unless the SSO settings
-	// allow such logins. This is checked on use, because the user may have been granted the role
-	// after logging in. Changing the settings revokes the token, so `reads` need not include them.
+	// By default, a user with the SecurityEngineer role may not use a token from an OAuth device
+	// flow login. The SSO setting DeviceEngineers allows it. The check runs when the token is used,
+	// because the user may have been granted the role after logging in. The SSO settings need not
+	// be added to `reads`, because changing them revokes the token.
 	if token.Method == MethodDevice && slices.Contains(roles, policy.SecurityEngineer) {
 		p, _ := a.Store.SSOProvider()
 		if !p.DeviceEngineers {

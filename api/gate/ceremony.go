@@ -55,9 +55,9 @@ func (g *Gate) Ceremony(ctx context.Context, body func(attempt *Attempt) (fsm.Bo
 	return apierror.New(hizov1.ReasonSuperseded)
 }
 
-// sendAccessNotice warns the caller that key holders have used break-glass access to enroll a new
-// SecurityEngineer. The warning helps to detect abuse. Only users with a role get it, and clients
-// show it once.
+// sendAccessNotice warns the caller that the holders of the key shares have used break-glass access
+// to enroll a new SecurityEngineer. The warning helps to detect abuse. It is sent only to users who
+// have a role, and clients display it only once.
 func sendAccessNotice(ctx context.Context, store *fsm.Store, who name.Principal, roles []string) {
 	a, _ := store.Access()
 	if len(roles) == 0 || a.Enrolled == 0 {

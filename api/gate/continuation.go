@@ -42,7 +42,8 @@ func (g *Gate) Continue(ctx context.Context, c Call, request proto.Message, cont
 	if err != nil || !c.AuditDenialsOnly {
 		return res, err
 	}
-	// if this node was deposed, it may have missed a revocation of the permission
+	// Confirm leadership, because a deposed leader may not know that the caller's permission has
+	// been revoked.
 	if err := g.node.VerifyLeader(ctx); err != nil {
 		return nil, err
 	}

@@ -24,15 +24,16 @@ type verdict struct {
 	reads             []fsm.Read // objects that the decision depends on; the policies are always last
 	audit             fsm.Audit  // unencrypted fields of the audit record to write if the call is allowed
 	bind              []byte     // associated data (AAD) for encrypting the audit record's sensitive fields
-	// `set` holds the evaluated policies. It is nil if a hard-coded rule denied the call; `missing`
-	// then holds the reason.
+	// `set` is the policy set that was evaluated. If a hard-coded rule denied the call rather than
+	// a policy, `set` is nil and `missing` is the reason for the denial.
 	set     *policy.Set
 	missing string
 	subject int // 1-based index of the subject that the hard-coded rule denied; 0 means all
 }
 
-// verdictKey identifies a cached verdict. Verdicts with different audit records must have different
-// keys, even if the policies treat them alike.
+// verdictKey identifies a cached verdict (authorization decision). A verdict includes its audit
+// record, so requests that need different audit records must have different keys, even if the
+// policies treat those requests alike.
 type verdictKey struct {
 	caller   [32]byte
 	action   policy.Action
@@ -65,8 +66,8 @@ func newPolicies() *policies {
 	return &policies{verdicts: cache[verdictKey, *verdict]{limit: verdictsBytes}}
 }
 
-// cacheVerdict caches v unless the policies have changed since it was computed. An outdated verdict
-// would keep its whole policy set in memory.
+// cacheVerdict caches v if it was computed from the current policy set. Caching an outdated verdict
+// would keep the whole old policy set in memory.
 func (p *policies) cacheVerdict(k verdictKey, v *verdict) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -118,7 +119,8 @@ func (g *Gate) authorize(a *Attempt) ([]*verdict, error) {
 		}
 		verdicts[i] = v
 	}
-	// All verdicts of one caller depend on the same objects.
+	// All decisions for one caller depend on the same stored objects, so the read set of the first
+	// decision applies to all.
 	a.reads = verdicts[0].reads
 	for _, v := range verdicts[1:] {
 		if v.reads[len(v.reads)-1] != a.reads[len(a.reads)-1] {
@@ -128,17 +130,18 @@ func (g *Gate) authorize(a *Attempt) ([]*verdict, error) {
 	return verdicts, nil
 }
 
-// Allows reports whether the policies would allow an action on a resource. Call.Prepare can use it
-// to choose which subjects to request. It grants nothing: the gate still authorizes the subjects
-// that Prepare sets.
+// Allows reports whether the policies would allow the action on the resource in t. Call.Prepare can
+// use it to choose the call's Subjects. It is only a query: the gate still authorizes those
+// Subjects afterward.
 func (g *Gate) Allows(a *Attempt, t Subject) bool {
 	v, err := g.decide(a, &t)
 	return err == nil && v.decision.Allowed
 }
 
 // AllowsSomeSecret reports whether the policies allow an action on at least one secret path in a
-// vault. Another vault than a workload's own must also share a secret with it, though not
-// necessarily the same one. Like Allows, it is only a query and grants nothing.
+// vault. If the caller is a workload from a different vault, `vault` must also share at least one
+// secret with the workload's vault. That secret need not be the one that the policies allow. Like
+// Allows, AllowsSomeSecret is only a query and grants nothing.
 func (g *Gate) AllowsSomeSecret(a *Attempt, action policy.Action, vault string) bool {
 	set, _, err := g.policies.get(a.View)
 	if err != nil {

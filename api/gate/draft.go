@@ -42,8 +42,8 @@ func (a *Attempt) OpenDraft(ref fsm.Ref) (*Draft, error) {
 	return &Draft{From: ref, view: a.View, value: value, asJSON: envelope.TakeJSONMarks(value)}, nil
 }
 
-// findVersion returns ref with the number of the version that it refers to. If that version can't
-// be read, the error has the reason NOT_FOUND, DELETED or DESTROYED.
+// findVersion resolves ref to a specific version number, and returns the updated ref. If that
+// version can't be read, the error has the reason NOT_FOUND, DELETED or DESTROYED.
 func (a *Attempt) findVersion(ref fsm.Ref) (fsm.Ref, error) {
 	head, ok := a.Store.Secret(ref.Vault, ref.Path)
 	if !ok {
@@ -63,8 +63,9 @@ func (a *Attempt) findVersion(ref fsm.Ref) (fsm.Ref, error) {
 	return ref, nil
 }
 
-// findReleased returns the error of findVersion for the first version that a command would release
-// but can't. The state machine usually finds that out, unless the command can't be committed.
+// findReleased checks that every secret version that the command would return to the client is
+// readable. It returns findVersion's error for the first unreadable version. The state machine
+// normally performs this check, so findReleased is needed only if the command can't be committed.
 func (a *Attempt) findReleased(body fsm.Body) error {
 	var refs []fsm.Ref
 	switch b := body.(type) {

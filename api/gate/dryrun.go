@@ -12,16 +12,18 @@ func (a *Attempt) Policies() (*policy.Set, error) {
 	return set, err
 }
 
-// Query returns a copy of the attempt for questions on which the command must not depend.
+// Query returns a copy of the attempt for side queries. Objects read through the copy are not added
+// to the original's read set, so changes to them do not make the gate retry the call.
 func (a *Attempt) Query() *Attempt {
 	q := *a
 	q.extraReads = nil
 	return &q
 }
 
-// Lookup returns a user, workload or group with its cluster-wide roles, for use with RequestOf. How
-// it logs in is unknown. A group is returned as an unnamed user who is only a member of that group.
-// The result is not enabled if the principal does not exist or is disabled.
+// Lookup builds a Caller for a user, workload or group, for use with RequestOf. The Caller has the
+// principal's cluster-wide roles, but no login details. A group is represented as an unnamed user
+// who belongs only to that group. The enabled result is false if the principal does not exist or is
+// disabled.
 func (v View) Lookup(p name.Principal) (who *Caller, enabled bool, err error) {
 	if p.Kind == name.KindGroup {
 		return &Caller{Principal: name.Principal{Kind: name.KindUser}, Name: p.String(), Groups: []string{p.Name}}, true, nil

@@ -44,8 +44,8 @@ func describeAction(action policy.Action, object string) string {
 }
 
 // nameObject adds the kind and name of the object to a NOT_FOUND or EXISTS error that has no
-// message. This leaks no information, because the caller is authorized for every resource in the
-// call.
+// message. Naming the object leaks no information, because the caller is authorized for every
+// resource in the call.
 func nameObject(err error, c *Call, subjects []Subject, store *fsm.Store) error {
 	if !apierror.LacksObject(err) {
 		return err
@@ -84,7 +84,8 @@ func describeObject(t Subject) string {
 	// credential. See grant.UpstreamUse.RecordRelease.
 	case t.Action == policy.Connect, t.Action == policy.UpstreamCheck:
 		return "upstream credential " + t.Name
-	// The resource of a binding is its vault, but its name has the form "binding/VAULT/NAME".
+	// Binding actions are handled below. Their resource is the binding's vault, so `kind` would be
+	// wrong, but t.Name has the form "binding/VAULT/NAME" and already includes the right kind.
 	case kind != "" && !strings.HasPrefix(string(t.Action), "binding."):
 		return kind + " " + t.Name
 	}

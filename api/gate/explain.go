@@ -57,8 +57,8 @@ func (a *Attempt) Explain(p name.Principal, pipeline string, t Subject) (Explana
 	return e, nil
 }
 
-// reasons lists why the request t is denied. The first entry appears in the client's error message.
-// It names the relevant policy and the role that can grant access.
+// reasons lists the reasons why the request t is denied. The first entry appears in the client's
+// error message, and names the relevant policy and the role that can grant access.
 func reasons(e policy.Explanation, t *Subject) []string {
 	if len(e.Missing) == 0 {
 		return nil

@@ -144,8 +144,8 @@ func (g *Gate) Do(ctx context.Context, c *Call) (*Result, error) {
 		a.RequestID = request
 		if err := g.prepare(ctx, c, a); err != nil {
 			g.countForged(a, err)
-			// Other calls notice a leader change when their commit fails. This call commits
-			// nothing, so check explicitly that this node is still the leader.
+			// A call with AuditDenialsOnly commits nothing, so it cannot detect a leader change
+			// through a failed commit. Check explicitly that this node is still the leader.
 			if c.AuditDenialsOnly {
 				if lost := g.confirmLead(ctx); lost != nil {
 					return nil, lost
@@ -223,9 +223,10 @@ func (g *Gate) Recheck(ctx context.Context, res *Result, c *Call) (*Attempt, err
 	return nil, apierror.New(hizov1.ReasonSuperseded)
 }
 
-// Validity tells how long the result of Gate.Recheck may be reused while the node is unsealed. The
-// objects in `readSet` must be unchanged, and cluster time must be earlier than `until` (Unix
-// milliseconds). If a policy depends on the time, `until` is 0.
+// Validity returns the conditions under which the result of Gate.Recheck may be reused: the objects
+// in `readSet` are unchanged, and cluster time is earlier than `until` (Unix milliseconds). The
+// node must also remain unsealed. If a policy depends on the time, `until` is 0, so the result
+// can't be reused.
 func (a *Attempt) Validity() (readSet []fsm.Read, until int64) {
 	if a.timed {
 		return a.readSet(), 0
@@ -251,8 +252,8 @@ func (g *Gate) RecordInternal(ctx context.Context, audit fsm.Audit, body fsm.Bod
 	return err
 }
 
-// newAttempt starts an attempt with this node's current state. Unless the call may be served by a
-// follower, it fails if this node is not the leader.
+// newAttempt creates an Attempt from this node's current state. If c.AllowFollower is false, it
+// fails on any node that is not the leader.
 func (g *Gate) newAttempt(c *Call, from origin) (*Attempt, error) {
 	get := g.leaderView
 	if c.AllowFollower {
@@ -294,8 +295,8 @@ func (g *Gate) setSubjects(ctx context.Context, c *Call, a *Attempt) error {
 	return nil
 }
 
-// limit charges a call to one of the caller's rate limiters. If the limit is exceeded, it counts
-// the rejection and returns an error.
+// limit applies one of the caller's rate limiters, by calling allow. If the limit is exceeded, it
+// counts the rejection and returns an error.
 func (g *Gate) limit(a *Attempt, allow func(now time.Time) error) error {
 	err := allow(g.clock())
 	if err != nil {
@@ -375,7 +376,9 @@ func (g *Gate) runAttempt(ctx context.Context, c *Call, a *Attempt) (*Result, er
 	}
 	result, err := g.traced(ctx, func(ctx context.Context) (fsm.Result, error) { return g.propose(ctx, c, a, cmd) })
 	if errors.Is(err, cluster.ErrDiskFull) {
-		// Destroying a version frees space, so it works with full disks, and its holders must notice.
+		// The command can't be committed, but a secret version can still be destroyed while the
+		// disks are full, because that frees space. If a requested version is gone, report that
+		// instead of the full disks, so that clients stop using their copies.
 		if gone := a.findReleased(cmd.Body); gone != nil {
 			return nil, g.fail(ctx, c, a, verdicts, gone)
 		}
@@ -389,8 +392,9 @@ func (g *Gate) runAttempt(ctx context.Context, c *Call, a *Attempt) (*Result, er
 		return nil, err
 	}
 	if result.Duplicate && !c.NoReplay && a.start == nil && !isCurrent(a.Store, cmd.Reads) {
-		// the state machine does not check the authorization of a duplicate request, so authorize
-		// it again
+		// The request is a duplicate, and the state that its authorization depends on has changed.
+		// The state machine does not check this for duplicates, so retry to authorize the call
+		// again.
 		g.evictCaller(a)
 		return nil, ErrSuperseded
 	}
@@ -440,8 +444,8 @@ func (g *Gate) checkResult(a *Attempt, result fsm.Result) error {
 			break // the credential of the login has expired
 		}
 		if token, ok := a.Store.Token(a.origin.token[:]); ok && a.Store.Time() < token.Expires {
-			// The token is still valid, so some other object that the command uses has expired.
-			// Start another attempt.
+			// The token is still valid, so the expired object must be something else that the
+			// command uses. Retry the call.
 			return ErrSuperseded
 		}
 		return apierror.New(hizov1.ReasonUnauthenticated)
@@ -460,8 +464,9 @@ func auditContext(ctx context.Context) (context.Context, context.CancelFunc) {
 	return own, func() { stop(); cancel() }
 }
 
-// countAbandoned counts an authorized call whose client disconnected before the command was
-// proposed. The command is dropped.
+// countAbandoned counts an authorized call for the audit log if its client disconnected before the
+// Raft command was proposed. In that case the command is dropped, so the call gets no audit record
+// of its own.
 func (g *Gate) countAbandoned(ctx context.Context, a *Attempt, err error) {
 	if _, proposed := errors.AsType[*cluster.UnknownOutcomeError](err); proposed || ctx.Err() == nil {
 		return
@@ -540,10 +545,13 @@ func (g *Gate) record(ctx context.Context, c *Call, a *Attempt, audits []fsm.Aud
 	return g.checkResult(a, result)
 }
 
-// awaitToken waits briefly until the caller's token has been replicated to this follower. The
-// client may have just logged in on the leader. If the token stays unknown, awaitToken returns
-// BEHIND unless this node has applied all that the leader had when the call arrived. Clients
-// discard their values after UNAUTHENTICATED, so a node must not guess.
+// awaitToken waits briefly until the caller's token has been replicated to this follower, because
+// the client may have just logged in on the leader.
+//
+// If the token does not arrive, the node must be sure that it is invalid, because an
+// UNAUTHENTICATED error makes clients discard their secret values. awaitToken therefore waits until
+// this node has applied everything that the leader had applied when the call arrived. If the node
+// cannot catch up, awaitToken returns a BEHIND error.
 func (g *Gate) awaitToken(ctx context.Context, a *Attempt) error {
 	if !a.origin.hasToken || g.node.IsLeader() && g.node.TermBegun() {
 		return nil
@@ -551,8 +559,8 @@ func (g *Gate) awaitToken(ctx context.Context, a *Attempt) error {
 	arrived, token := time.Now(), fsm.ObjToken(a.origin.token[:])
 	wait, cancel := context.WithTimeout(ctx, followerLag)
 	defer cancel()
-	// The Index field is 0, meaning "does not exist", so this call waits until the token is
-	// created.
+	// Wait until the token is created. The Read has Index 0, which means "does not exist", so it
+	// becomes outdated as soon as the token appears.
 	a.Store.WaitOutdated(wait, fsm.Read{Object: token})
 	if a.Store.Index(token) != 0 || ctx.Err() != nil {
 		return ctx.Err()
@@ -563,8 +571,8 @@ func (g *Gate) awaitToken(ctx context.Context, a *Attempt) error {
 	return g.awaitLeaderPosition(ctx, a, arrived)
 }
 
-// awaitLeaderPosition waits until this follower has applied all that the leader had at the given
-// time. It returns BEHIND if that takes too long.
+// awaitLeaderPosition waits until this follower has applied every log entry that the leader had
+// applied at time `at`. It returns a BEHIND error if that takes too long.
 func (g *Gate) awaitLeaderPosition(ctx context.Context, a *Attempt, at time.Time) error {
 	index, err := g.leaderPosition.since(at, g.node)
 	wait, cancel := context.WithTimeout(ctx, followerLag)
@@ -575,8 +583,9 @@ func (g *Gate) awaitLeaderPosition(ctx context.Context, a *Attempt, at time.Time
 	return nil
 }
 
-// confirmDecision checks that an attempt has seen current state, where no committed command checks
-// that. It returns ErrSuperseded if the state has changed.
+// confirmDecision verifies that the authorization decision in `a` is based on up-to-date state, and
+// returns ErrSuperseded if it is not. The state machine normally checks this when it applies the
+// call's command, so confirmDecision is for calls that commit no command.
 func (g *Gate) confirmDecision(ctx context.Context, a *Attempt) (err error) {
 	if g.node.IsLeader() {
 		err = g.node.VerifyLeader(ctx)
@@ -590,8 +599,8 @@ func (g *Gate) confirmDecision(ctx context.Context, a *Attempt) (err error) {
 	return err
 }
 
-// leaderPosition shares requests for the leader's applied index among calls, so that at most one
-// request is in progress.
+// leaderPosition fetches the leader's applied Raft index. Concurrent callers share the result, so
+// that at most one request to the leader is in flight.
 type leaderPosition struct {
 	mu    sync.Mutex
 	asked time.Time // when the last request began
@@ -599,7 +608,8 @@ type leaderPosition struct {
 	err   error
 }
 
-// since returns the result of a request that began after the given time.
+// since returns the leader's applied index, as fetched by a request that began after t. It reuses
+// the last result if that is recent enough.
 func (p *leaderPosition) since(t time.Time, node Node) (uint64, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -8,19 +8,20 @@ import (
 	"github.com/hizo/hizo/api/name"
 )
 
-// via precedes a group in an audit record's detail text. Do not change the text: audit logs
-// contain it.
+// `via` is the prefix that marks a group name in the detail text of an audit record. Do not change
+// its value, because existing audit logs contain it.
 const via = "via "
 
-// groupEscaper percent-encodes the characters that separate the parts of a detail text. Otherwise a
-// group's name could change how the record is parsed, for example to hide that a value was
-// released. The text "via=" is reserved for the node that has forwarded a record.
+// groupEscaper percent-encodes the separator characters in a group name, for use in the detail text
+// of an audit record. Otherwise a crafted group name could change how the record is parsed, for
+// example to hide that a secret value was disclosed. It also escapes "via=", which marks the node
+// that forwarded a record.
 var groupEscaper = strings.NewReplacer("%", "%25", " ", "%20", ":", "%3A", ";", "%3B", "via=", "via%3D")
 
 func viaGroup(group string) string { return via + groupEscaper.Replace(group) }
 
-// GroupFromDetail returns the group, as "group/NAME", whose grant was used for the call in an audit
-// record. It returns "" if the detail text names none.
+// GroupFromDetail parses the detail text of an audit record, and returns the group ("group/NAME")
+// through which the caller was authorized. It returns "" if the text names no group.
 func GroupFromDetail(detail string) string {
 	if pipeline := PipelineFromDetail(detail); pipeline != "" {
 		detail = strings.TrimPrefix(detail, asPipeline+pipeline+" ")
@@ -33,12 +34,14 @@ func GroupFromDetail(detail string) string {
 	return group
 }
 
-// RunGroup returns "group/NAME" if CallerRun or MayRun has found that the caller may run the
-// pipeline only as a member of a group. Otherwise it returns "".
+// RunGroup returns the group ("group/NAME") through which the caller may run the pipeline, as
+// determined by an earlier call to CallerRun or MayRun. It returns "" if the permission does not
+// depend on group membership.
 func (a *Attempt) RunGroup() string { return a.runGroup }
 
-// groupFor returns the group whose grant the caller needs for a subject, for the audit record. That
-// is the group that may run the pipeline, or else the first one whose roles allow the action.
+// groupFor returns the group through which the caller is authorized for t, for the audit record. If
+// the caller may run the pipeline only through a group, groupFor returns that group. Otherwise it
+// returns the first group whose roles allow the action, or "" if the caller needs no group.
 func (a *Attempt) groupFor(t *Subject) string {
 	if a.runGroup != "" || len(a.Caller.Groups) == 0 {
 		return a.runGroup
@@ -67,15 +70,16 @@ func (a *Attempt) groupFor(t *Subject) string {
 	return ""
 }
 
-// allowsWithGroups reports whether the caller would be allowed a subject with only the given
-// groups.
+// allowsWithGroups reports whether the action in t would be allowed if the caller belonged to only
+// the given groups.
 func (a *Attempt) allowsWithGroups(t *Subject, groups []string) bool {
 	trial, caller := *a, *a.Caller
 	caller.Groups, trial.Caller, trial.extraReads = groups, &caller, nil
 	return a.gate.Allows(&trial, *t)
 }
 
-// runnerGroups returns those of the caller's groups that may run the pipeline in the request.
+// runnerGroups returns the caller's groups that are allowed to run the pipeline that the request
+// names.
 func (a *Attempt) runnerGroups() (groups []string) {
 	if len(a.Caller.Groups) == 0 {
 		return nil

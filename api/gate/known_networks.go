@@ -2,13 +2,15 @@ package gate
 
 import "github.com/hizo/hizo/fsm"
 
-// loginsWithin limits how many recent audit records learnLogins reads per call. Missing a login is
-// harmless, because a busy network soon logs in again.
+// loginsWithin limits how many of the most recent audit records one learnLogins call scans. The
+// scan may therefore miss logins. That is harmless, because clients on a busy network soon log in
+// again.
 const loginsWithin = 256
 
-// learnLogins marks the source networks of recent logins as known, which gives them priority in
-// rate limiting. It finds the logins in the audit log, because followers do not handle logins
-// themselves. The scan starts at sequence number `from`. The result is the start of the next scan.
+// learnLogins marks the source networks of recent logins as known, which gives those networks
+// priority in rate limiting. It finds the logins in the audit log, because followers do not handle
+// logins themselves. It scans from sequence number `from`, and returns the sequence number at which
+// to start the next scan.
 func (g *Gate) learnLogins(from uint64) uint64 {
 	v, err := g.localView()
 	if err != nil {

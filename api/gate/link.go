@@ -64,8 +64,8 @@ func firstUser(store *fsm.Store) string {
 	return ""
 }
 
-// GetLink is like FindLink, for an unauthenticated caller. The call is not audited, but an invalid
-// link is rate limited and counted like an invalid token.
+// GetLink is like FindLink, but for an unauthenticated caller. The call is not audited. An invalid
+// link is rate limited and counted in the same way as an invalid token.
 func (g *Gate) GetLink(ctx context.Context, hash []byte) (fsm.Link, error) {
 	a, err := g.newAttempt(&Call{}, originOf(ctx))
 	if err != nil {

@@ -35,7 +35,7 @@ func WithLiveView(ctx context.Context, screen, address string) (context.Context,
 	return context.WithValue(ctx, liveKey{}, l), l
 }
 
-// runLiveAttempt is runAttempt, with the special rules for the calls of a LiveView.
+// runLiveAttempt is like runAttempt, but applies the rules of LiveView if ctx belongs to one.
 func (g *Gate) runLiveAttempt(ctx context.Context, c *Call, a *Attempt) (*Result, error) {
 	l, live := ctx.Value(liveKey{}).(*LiveView)
 	if !live {
@@ -54,7 +54,8 @@ func (g *Gate) runLiveAttempt(ctx context.Context, c *Call, a *Attempt) (*Result
 		}
 		return res, err
 	}
-	// this call submits no command, so the state machine won't check the expiry
+	// The state machine normally checks the token's expiry, but this call submits no Raft command.
+	// So check the expiry here.
 	if a.Now >= a.Caller.Expires {
 		return nil, apierror.New(hizov1.ReasonUnauthenticated)
 	}
@@ -94,9 +95,9 @@ func (l *LiveView) Changed() <-chan struct{} {
 // confirmWait is how long ConfirmLeader waits for a quorum.
 const confirmWait = 5 * time.Second
 
-// ConfirmLeader returns an error unless this node is still the leader. Call it before sending an
-// update to the browser, because a deposed leader may have missed a revocation of the user's
-// permission.
+// ConfirmLeader returns an error if it cannot confirm that this node is still the leader. Call it
+// before sending an update to the browser, because a deposed leader may not know that the user's
+// permission was revoked.
 func (l *LiveView) ConfirmLeader(ctx context.Context) error {
 	res := l.opened.Load()
 	if res == nil {

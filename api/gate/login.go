@@ -79,7 +79,7 @@ type Login struct {
 	// For logins through an identity provider, the Verify function sets the following fields.
 	Proof        *federation.Proof
 	DenialReason string // why the identity was rejected; from a fixed set of strings
-	// returned to the client if DenialReason is set; defaults to errFederated()
+	// the error returned to the client when DenialReason is set; defaults to errFederated()
 	DenialError error
 	Claims      map[string]string // extra claims for the encrypted part of the audit record
 	AdmittedBy  string            // "group/NAME" if the login creates its user, as a member of that group
@@ -114,7 +114,8 @@ func (g *Gate) Login(ctx context.Context, l *Login) (out *hizov1.LoginResponse, 
 func (g *Gate) verifyLogin(ctx context.Context, l *Login, commit func(context.Context, *Attempt) error) error {
 	from := originOf(ctx)
 	var request [16]byte
-	// rate limit charge against the client's address; nil once the principal is charged instead
+	// The login is first charged to the rate limit of the client's address. `charged` holds that
+	// charge, and becomes nil once the principal is charged instead.
 	var charged *ratelimit.Login
 	for n := range maxAttempts {
 		a, err := g.newAttempt(&Call{}, from)
@@ -172,8 +173,8 @@ func (g *Gate) BeginLogin(ctx context.Context) (*Attempt, error) {
 }
 
 // guessableAccount returns the account name for a password login, and "" for any other login. The
-// result is the key for the per-account rate limit. Other credentials cannot be guessed, and
-// limiting them would let an attacker lock out a workload.
+// result is the key for the per-account rate limit. Only passwords can be guessed, so only they
+// need that limit. For other credentials, the limit would just let an attacker lock out a workload.
 func (l *Login) guessableAccount() string {
 	if l.Method != MethodPassword {
 		return ""
@@ -181,9 +182,9 @@ func (l *Login) guessableAccount() string {
 	return l.Account.String()
 }
 
-// spentCode returns the code with which the state machine would reject a used or expired
-// credential, or fsm.CodeOK. If the login retries the request that consumed the credential, the
-// result is fsm.CodeOK.
+// spentCode checks whether the login's credential is already used or expired. If so, it returns the
+// code with which the state machine would reject the login. It returns fsm.CodeOK if the credential
+// is usable, or if the login is a retry of the request that consumed the credential.
 func (l *Login) spentCode(ctx context.Context, a *Attempt) fsm.Code {
 	if l.CheckUnused == nil {
 		return fsm.CodeOK
@@ -200,7 +201,7 @@ func (l *Login) spentCode(ctx context.Context, a *Attempt) fsm.Code {
 	return code
 }
 
-// countUndecided counts a login that was aborted before it was accepted or rejected, for example
+// countUndecided counts a login that ended with neither acceptance nor rejection, for example
 // because the client disconnected.
 func (g *Gate) countUndecided(a *Attempt, l *Login, err error) {
 	why := apierror.From(err).Reason
@@ -267,9 +268,9 @@ func (l *Login) detail() string {
 	return l.Method + ": " + l.DenialReason
 }
 
-// limitSpent throttles logins that present a used or expired one-time credential. The first few
-// from each network pass, so that the state machine rejects and audits them. Further attempts are
-// rejected here, and are counted instead of audited individually.
+// limitSpent throttles logins that present a used or expired one-time credential. It lets the first
+// few from each network proceed, so that the state machine rejects and audits them. It rejects
+// further ones itself, and only counts them instead of auditing each.
 func (g *Gate) limitSpent(ctx context.Context, l *Login, a *Attempt) error {
 	code := l.spentCode(ctx, a)
 	if code == fsm.CodeOK || g.limiter.MayAuditFailedLogin(a.origin.addr) {
@@ -393,7 +394,8 @@ func (l *Login) command(a *Attempt, token fsm.Token) (fsm.Body, error) {
 	return &fsm.Login{Token: token, Certificate: l.Certificate}, nil
 }
 
-// auditClaims adds the login's method and claims to the claims of an audit record.
+// auditClaims adds l.Method and l.Claims to `claims`, the claims of an audit record, and returns
+// that map.
 func (l *Login) auditClaims(claims map[string]string) map[string]string {
 	claims["method"] = l.Method
 	maps.Copy(claims, l.Claims)

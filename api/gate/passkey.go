@@ -32,21 +32,22 @@ import (
 
 const (
 	signatureTTL = 3 * time.Minute // maximum time between the challenge and the signed call
-	// signatureSkew is how far in the future a challenge's timestamp may be. The challenge may come
-	// from a previous leader whose clock was ahead.
+	// signatureSkew is how far in the future a challenge's timestamp may be. The tolerance is
+	// needed because a previous leader, whose clock was ahead, may have issued the challenge.
 	signatureSkew = time.Minute
 	maxReason     = 1024 // maximum length of the user's justification, in bytes
 )
 
-// namingFields are the request fields that appear in plaintext in the statement that a passkey
-// signs. They never contain a secret value.
+// namingFields are the request fields that identify what a call acts on. They appear in plaintext
+// in the statement that a passkey signs, and never contain a secret value.
 var namingFields = []protoreflect.Name{
 	"vault", "path", "version", "field", "name", "node", "user", "principal", "role", "id", "key_fingerprint",
 	"enable", "lift", "resource", "with",
 }
 
-// signable holds the parts of a request that a passkey signs. The gate captures them early, because
-// the service later wipes the request's secret values. All attempts of a call share the same value.
+// signable holds the parts of a request that a passkey signs. The gate captures these parts early,
+// because the service later wipes the request's secret values. If the gate retries a call, all
+// attempts share one signable.
 type signable struct {
 	digest       [sha256.Size]byte
 	subjectNames map[string]string
@@ -55,8 +56,9 @@ type signable struct {
 
 type signableKey struct{}
 
-// WithRequest stores in the context what a passkey must sign, if the call needs a signature. Call
-// it before passing the request to the service.
+// WithRequest returns a context that holds the parts of the request that a passkey must sign. It
+// returns ctx unchanged if the call needs no signature. Call it before passing the request to the
+// service.
 func WithRequest(ctx context.Context, method string, request any) context.Context {
 	m, ok := request.(proto.Message)
 	if !ok || WebOrigin(ctx) == "" || webRuleOf(method) != webSigned {
@@ -87,9 +89,9 @@ type signature struct {
 	claims []byte
 }
 
-// needsSignature reports whether a call requires a passkey signature. Policies see the result as
-// context.confirmed even before the user has signed, so the user is asked to sign only for calls
-// that would be allowed.
+// needsSignature reports whether a call requires a passkey signature. If it does, policies are
+// evaluated with context.confirmed set to true, as if the user had already signed. The user is
+// therefore asked to sign only calls that the policies allow.
 func (a *Attempt) needsSignature(ctx context.Context) bool {
 	if a.origin.web == "" {
 		return false
@@ -148,8 +150,8 @@ func (a *Attempt) checkWebSession(ctx context.Context, c *Call) error {
 	return nil
 }
 
-// verifySignature checks that one of the caller's passkeys has signed a statement. It sets the
-// statement's time to the time in the signed challenge.
+// verifySignature checks that one of the caller's passkeys has signed the statement s. It sets the
+// time in s to the timestamp of the signed challenge.
 func (a *Attempt) verifySignature(s *passkey.Statement, text string) (proof string, err error) {
 	user := a.Caller.Principal.Name
 	a.DependOn(fsm.ObjPasskeys(user))
@@ -183,9 +185,9 @@ func (a *Attempt) verifySignature(s *passkey.Statement, text string) (proof stri
 	return p.String(), nil
 }
 
-// consumeSignature marks a passkey signature as used by committing a Raft log entry, so that the
-// signature cannot be replayed on any leader. Calls that are deduplicated by request ID skip this
-// step, because the signature covers that ID.
+// consumeSignature marks a passkey signature as used by committing a Raft log entry, so that no
+// leader accepts the signature again. It does nothing for a call that is deduplicated by request
+// ID. The signature covers that ID, so a replay is recognized as a duplicate.
 func (g *Gate) consumeSignature(ctx context.Context, c *Call, a *Attempt, cmd *fsm.Command) error {
 	s := a.signed
 	if s == nil || s.request.spent || c.Mutation != nil && !c.NoReplay && !cmd.Kind().NoDedup {

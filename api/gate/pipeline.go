@@ -11,7 +11,8 @@ import (
 )
 
 // Run describes the pipeline (job definition) that a user or workload runs, and the secrets that
-// the pipeline gives access to. Both real calls and Explain use it for authorization.
+// the pipeline gives access to. It is used to authorize real calls, and by the Explain RPC, which
+// simulates authorization.
 type Run struct {
 	Pipeline fsm.Pipeline
 	// VAULT/NAME; empty if the principal has no pipeline, or requested a pipeline that it may not
@@ -25,9 +26,9 @@ type Run struct {
 	refs map[string][]string
 }
 
-// CallerRun returns the pipeline that the caller runs. A workload's identity determines its
-// pipeline. A user names a pipeline in the request, and needs permission to run it. If the pipeline
-// or the permission changes before the Raft command is applied, the gate retries the call.
+// CallerRun returns the pipeline that the caller runs. For a workload, the identity determines the
+// pipeline. A user must name the pipeline in the request, and needs permission to run it. If the
+// pipeline or the permission changes before the Raft command is applied, the gate retries the call.
 func (a *Attempt) CallerRun() (*Run, error) {
 	run, err := a.runOf(a.Caller, a.named)
 	if a.run = run; run != nil {
@@ -82,7 +83,8 @@ func (a *Attempt) MayRun(n name.PipelineName) (bool, error) {
 	return grantee != "", err
 }
 
-// runsAs returns the user or group whose permission lets a user run a pipeline, or "".
+// runsAs checks whether the user `who` may run pipeline n. It returns the principal that holds the
+// permission, which is the user or one of the user's groups. It returns "" if neither holds it.
 func (a *Attempt) runsAs(who *Caller, n name.PipelineName) (string, error) {
 	if len(who.Groups) > 0 {
 		a.dependOnGrants(n.Vault)
@@ -163,8 +165,8 @@ func (a *Attempt) PipelineName() string {
 	return a.run.Name
 }
 
-// MarkGranted sets t.Granted if the pipeline gives access to t's resource. Otherwise it sets t.Hint
-// to advice for the error message.
+// MarkGranted sets t.Granted if the pipeline gives access to t's resource. Otherwise it sets
+// t.Hint, the advice that is shown if the call is denied.
 func (run *Run) MarkGranted(t *Subject) {
 	if t.Granted = run.grants(t); !t.Granted {
 		t.Hint = run.hint(t)
@@ -193,8 +195,8 @@ func (run *Run) grants(t *Subject) bool {
 	return false
 }
 
-// hint returns advice for a denied caller. The advice does not disclose whether a pipeline exists,
-// unless the caller runs that pipeline.
+// hint returns advice for a caller whose request was denied. The advice reveals that a pipeline
+// exists only to a caller who runs that pipeline.
 func (run *Run) hint(t *Subject) string {
 	person := run.who.Kind == name.KindUser
 	switch {
@@ -227,9 +229,9 @@ func (run *Run) hint(t *Subject) string {
 // pipeline. Do not change the text: existing audit logs contain it.
 const asPipeline = "as pipeline "
 
-// withAuthority prefixes the detail text of an audit record with the pipeline that the user asked
-// to run, and with the group whose grant the user has used. Either can be absent. The full form is
-// "as pipeline VAULT/NAME via group/NAME: DETAIL".
+// withAuthority prefixes the detail text of an audit record with the source of a user's access: "as
+// pipeline VAULT/NAME via group/NAME: DETAIL". The pipeline is the one that the user asked to run.
+// The group is the one whose permission the user relied on. Either part can be absent.
 func (a *Attempt) withAuthority(t *Subject, detail string) string {
 	var prefix string
 	if a.run != nil && a.run.named != "" && a.run.who.Kind == name.KindUser {

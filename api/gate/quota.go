@@ -11,11 +11,13 @@ import (
 	"github.com/hizo/hizo/transport/limit"
 )
 
-// This file applies a delegated vault's quota to what a node keeps in memory: the request rate, and
-// pools such as open watches. Package fsm applies it to stored objects.
+// A delegated vault is managed by its own team, and has a quota: a percentage of each shared limit.
+// This file enforces the quota for a node's in-memory limits, namely the request rate and resource
+// pools such as open watches. Package fsm enforces the quota for stored objects.
 
-// Account identifies who is charged for a call: a principal, and possibly a delegated vault. All
-// calls that are charged to one vault count as one client of a pool.
+// Account identifies whose limits a call is charged to: a principal, and possibly a delegated vault
+// (a vault that a team manages itself, under a quota). A limit.Pool treats all calls that are
+// charged to the same vault as coming from one client.
 type Account struct {
 	Principal string
 	vault     string // empty if no quota applies
@@ -31,13 +33,14 @@ func newAccount(store *fsm.Store, principal, vault string) Account {
 	return Account{Principal: principal}
 }
 
-// AccountOf returns the account for a call whose request is not known yet. Only a workload is then
-// charged to a vault, because a user may work in several.
+// AccountOf returns the Account to charge before the call's request is known. A workload is charged
+// to its own vault. A user is charged to no vault, because a user may work in several.
 func (g *Gate) AccountOf(principal string) Account {
 	return newAccount(g.node.Store(), principal, fsm.VaultOfWorkload(principal))
 }
 
-// Account returns the account of an authorized attempt. Call.Body may use it.
+// Account returns the Account that this call is charged to. It is valid after authorization, so a
+// Call.Body callback may use it.
 func (a *Attempt) Account() Account { return cmp.Or(a.account, Account{Principal: a.Caller.Name}) }
 
 // JobVault returns the vault of the calling workload, or of the pipeline that the calling user
@@ -49,7 +52,7 @@ func (a *Attempt) JobVault() string {
 	return a.Caller.Principal.Vault()
 }
 
-// Client returns the account as a client of a pool.
+// Client returns the identity under which a limit.Pool tracks the account's usage.
 func (c Account) Client() limit.Client {
 	if c.vault == "" {
 		return limit.Principal(c.Principal)
@@ -70,8 +73,9 @@ func (c Account) TakeBeyondQuota(pool *limit.Pool, size int, end func()) (*limit
 	return pool.TakeWithin(100, c.Client(), size, end)
 }
 
-// PoolError returns the error for a call that could not take `size` units from a pool. The text
-// `full` says what is exhausted. The error names the vault if its quota is the cause.
+// PoolError returns the error for a call that could not take `size` units from a pool. The `full`
+// argument is a message that names the exhausted resource. If the cause is the vault's quota, the
+// error also names the vault.
 func (c Account) PoolError(pool *limit.Pool, size int, full string) *apierror.Error {
 	if most := pool.Share(c.Quota()); c.vault != "" && pool.UsedBy(c.Client())+size > most {
 		cause := apierror.QuotaReached(c.vault, c.quota, int64(most), "")
@@ -80,8 +84,8 @@ func (c Account) PoolError(pool *limit.Pool, size int, full string) *apierror.Er
 	return apierror.Newf(hizov1.ReasonOverloaded, "%s: try again later", full)
 }
 
-// removingActions are the actions that can delete or revoke something. They count against the
-// request rate of a vault, but are never rejected because of it.
+// removingActions are the actions that can delete or revoke something. They count toward a vault's
+// request rate limit, but are still allowed when the vault exceeds that limit.
 var removingActions = []policy.Action{
 	policy.Delete, policy.Destroy, policy.ShareRemove, policy.RoleRevoke, policy.TokenRevoke, policy.UserDisable,
 	policy.BindingDelete, policy.PipelineDelete, policy.PipelineGrant, policy.PipelineSet, policy.PipelineRotateKey,
@@ -89,12 +93,12 @@ var removingActions = []policy.Action{
 	policy.RotationPause, policy.UpstreamDelete,
 }
 
-// chargeVault determines the account of an attempt that has been decided, and counts the attempt
-// against the request rate of the account's vault.
+// chargeVault runs after authorization. It chooses the Account that the call is charged to, and
+// counts the call toward the request rate limit of that account's vault.
 //
-// A job is charged to its own vault, even if it uses a share. Any other call of a user is charged
-// only if it is allowed, and the user has a role in the vault of the resource. So no one outside a
-// vault can use up its quota.
+// A job is charged to its own vault, even if it uses a resource that another vault shares. A user
+// who runs no job is charged to the resource's vault, but only if the call is allowed and the user
+// has a role in that vault. Outsiders therefore cannot exhaust a vault's quota.
 func (g *Gate) chargeVault(c *Call, a *Attempt, allowed bool) error {
 	t, vault := &a.Subjects[0], a.JobVault()
 	job := vault != ""

@@ -27,9 +27,9 @@ func (v View) sealPrivate(
 		envelope.AppendPrivatePart(buf[:0], addr, reason, request, claims))
 }
 
-// OpenPrivate decrypts the encrypted part of an audit record, or returns the zero value if there is
-// none. When a job logs in and fetches secrets in one call, only the login's record returns the
-// login claims.
+// OpenPrivate decrypts the encrypted part of an audit record. It returns the zero value if the
+// record has no such part. A call that both logs a job in and fetches secrets yields several
+// records. OpenPrivate returns the login's claims only for the record of the login itself.
 func OpenPrivate(keys *keyring.Keyring, rec fsm.AuditRecord) (envelope.PrivatePart, error) {
 	if len(rec.Private) == 0 {
 		return envelope.PrivatePart{}, nil
@@ -67,7 +67,8 @@ func (res *Result) ReadPrivate(rec fsm.AuditRecord) (envelope.PrivatePart, error
 	return part, err
 }
 
-// buildAudits builds the audit records of an allowed call, one per subject.
+// buildAudits builds the audit records of an allowed call, one for each requested action and
+// resource.
 func (g *Gate) buildAudits(c *Call, a *Attempt, verdicts []*verdict) ([]fsm.Audit, error) {
 	claims := a.Caller.private
 	if a.origin.http {
@@ -105,7 +106,8 @@ func (a *Attempt) publicAudit(c *Call, t *Subject, v *verdict) fsm.Audit {
 }
 
 // buildDenials builds the audit records of a denied call, one for each requested action and
-// resource. An action that would have been allowed on its own is recorded as failed, not as denied.
+// resource. If an action was rejected only because another action in the call was denied, its
+// record says "failed" rather than "denied".
 func (g *Gate) buildDenials(c *Call, a *Attempt, verdicts []*verdict, why *verdict) ([]fsm.Audit, error) {
 	audits, err := g.buildAudits(c, a, verdicts)
 	if err != nil {
@@ -127,8 +129,9 @@ func (g *Gate) buildDenials(c *Call, a *Attempt, verdicts []*verdict, why *verdi
 	return audits, nil
 }
 
-// DeniedTogether ends the detail text of an audit record if the action was rejected only because
-// another action in the same call was denied. It is stored in the audit log, so it must not change.
+// DeniedTogether is appended to the detail text of an audit record when the action was rejected
+// only because another action in the same call was denied. Audit logs store this text, so it must
+// not change.
 const DeniedTogether = "rejected together with another reference"
 
 // appendReason appends the cause of a denial or failure to the detail text of an audit record.

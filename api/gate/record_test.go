@@ -19,8 +19,8 @@ func (stream) SetHeader(metadata.MD) error  { return nil }
 func (stream) SendHeader(metadata.MD) error { return nil }
 func (stream) SetTrailer(metadata.MD) error { return nil }
 
-// Clients retry a method without precautions if the .proto file declares it free of side effects.
-// So this package rejects any attempt by such a method to change the state.
+// Clients freely retry any method that the .proto file declares to be free of side effects. The
+// gate must therefore return an error if one of those methods tries to change the state.
 func TestMutationsAreNotDeclaredRepeatable(t *testing.T) {
 	for _, method := range []string{hizov1.SecretService_Reveal_FullMethodName, ""} {
 		ctx := grpc.NewContextWithServerTransportStream(context.Background(), stream(method))

@@ -13,20 +13,24 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Requester returns the context of the call, for a command that stores something which is valid
-// only while the caller has access. Gate.AttemptOf restores the context.
+// Requester returns a storable description of the caller: its login, pipeline and address. A
+// command saves it with an object that is valid only while the caller has access. Gate.AttemptOf
+// later uses it to check that access again.
 func (a *Attempt) Requester() *fsm.Requester {
 	addr, _ := a.origin.addr.MarshalText() // never fails; empty for an unknown address
-	// A login's groups can take 48 KiB, which is too much to store with every consumer.
+	// Keep only the groups that may run the requested pipeline. The full list can take 48 KiB,
+	// which is too much to store with every consumer (a registered process that uses secrets).
 	login := a.Caller.token
 	login.Groups = a.runnerGroups()
 	return a.Store.NewRequester(login, a.named, string(addr))
 }
 
-// AttemptOf returns an attempt that decides as if an earlier request were made again now. It
-// returns nil if the login of that request was revoked. Use the attempt only for queries, such as
-// Gate.Allows. AttemptOf fails if this node is not the unsealed leader, or if a stored object that
-// the decisions need is damaged.
+// AttemptOf returns an Attempt for checking whether r, the caller of an earlier request, still has
+// access now. It returns nil if that caller's login was revoked. Use the Attempt only for queries,
+// such as Gate.Allows.
+//
+// AttemptOf fails if this node is not the unsealed leader, or if a stored object that authorization
+// needs is damaged.
 func (g *Gate) AttemptOf(r *fsm.Requester) (*Attempt, error) {
 	addr, _ := netip.ParseAddr(r.Addr)
 	a, err := g.newAttempt(&Call{}, origin{addr: addr})
@@ -41,7 +45,8 @@ func (g *Gate) AttemptOf(r *fsm.Requester) (*Attempt, error) {
 	rolesKey := fsm.ObjRoles(login.Principal)
 	a.named, a.Caller = r.Pipeline, &Caller{
 		Principal: principal, Name: login.Principal, Method: login.Method, Groups: login.Groups,
-		// Cached decisions depend on nothing of a caller but its name and the roles that count.
+		// The name is a sufficient cache key here. Cached authorization decisions depend only on
+		// the caller's name and applicable roles.
 		cacheKey: sha256.Sum256([]byte(rolesKey)), reads: []fsm.Read{{Object: rolesKey, Index: a.Store.Index(rolesKey)}},
 	}
 	if a.Now >= login.MaxExpires {
@@ -72,8 +77,9 @@ func (g *Gate) Leads() bool {
 	return err == nil
 }
 
-// RequestTime returns the time in the call's request ID, in Unix milliseconds by the client's
-// clock. It is the same for all attempts of a call. It returns 0 if there is no valid request ID.
+// RequestTime returns the timestamp embedded in the call's request ID, in Unix milliseconds by the
+// client's clock. Retries of a call have the same timestamp. It returns 0 if there is no valid
+// request ID.
 func (g *Gate) RequestTime(ctx context.Context) int64 {
 	id, err := requestID(ctx, g.ClusterTime())
 	if err != nil {

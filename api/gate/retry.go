@@ -6,9 +6,9 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// FirstAttempt lets a retried request learn what its first attempt saw. The first attempt stores
-// `note` under the request ID, and every attempt gets that stored note back. The note must be short
-// and must not be secret.
+// FirstAttempt lets a client's retry of a request learn what the original request saw. The first
+// time that a request ID is used, FirstAttempt stores `note` under that ID. It returns the stored
+// note, both then and on every retry. The note must be short and must not be secret.
 //
 // If the call has no request ID or the note cannot be committed, FirstAttempt returns `note`
 // unchanged.

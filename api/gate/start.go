@@ -12,13 +12,15 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Start logs a job in and releases secret values to the job. It combines Gate.Login and Gate.Do in
-// one Raft command. Before releasing the values, the state machine checks that the credential and
-// the authorization are still valid.
+// Start logs a job in and gives it secret values. It combines Gate.Login and Gate.Do in one Raft
+// command. Before the values are handed out, the state machine checks that the credential and the
+// authorization are still valid.
 //
-// A token is stored and returned only if the needsToken callback returns true. The callback runs in
-// each attempt, after authorization. If Start returns an error, it has not used up the
-// credential, unless the outcome is unknown.
+// A token is stored and returned only if the needsToken callback returns true. The callback runs
+// after authorization, and runs again if the gate retries the call.
+//
+// An error means that the credential was not consumed. The exception is an error that reports an
+// unknown outcome.
 func (g *Gate) Start(
 	ctx context.Context, l *Login, c *Call, needsToken func(*Attempt) bool,
 ) (res *Result, token *hizov1.LoginResponse, err error) {
@@ -77,9 +79,9 @@ func (g *Gate) runStart(ctx context.Context, c *Call, a *Attempt) (res *Result, 
 	return res, nameObject(err, c, a.Subjects, a.Store)
 }
 
-// identityKey returns the cache key for a login's authorization decisions. It hashes the principal,
-// login method and claims, so that jobs with equal claims share cache entries. Role changes are
-// detected separately, so the key omits roles.
+// identityKey returns the key under which a login's authorization decisions are cached. The key is
+// a hash of the principal, the login method and the claims, so jobs with equal claims share cache
+// entries. The key omits the roles, because role changes are detected separately.
 func identityKey(t *fsm.Token) [32]byte {
 	b := aad.AppendString(make([]byte, 0, 512), "hizo/start/v1")
 	b = aad.AppendString(aad.AppendString(b, t.Principal), t.Method)

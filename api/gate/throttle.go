@@ -122,8 +122,8 @@ func (th *auditThrottle) add(k countKey, t tally) {
 	have.add(t)
 }
 
-// LimitCeremony applies the rate limit to an Init or Unseal call. It returns an error if the limit
-// is exceeded.
+// LimitCeremony applies the rate limit for key ceremonies, which are the Init and Unseal calls. It
+// returns an error if the limit is exceeded.
 func (g *Gate) LimitCeremony(ctx context.Context) error {
 	return g.limiter.AllowCeremony(ClientAddr(ctx))
 }
@@ -168,8 +168,9 @@ func (th *auditThrottle) countRateLimited(a *Attempt, decision fsm.Decision) {
 	}, a.origin.addr, subjectNames(a.Subjects)...)
 }
 
-// LastForged returns when a call on this node last failed because a stored object was tampered
-// with, in Unix milliseconds. It returns 0 if none has since the node started.
+// LastForged returns the time of the last call on this node that failed because a stored object was
+// tampered with, in Unix milliseconds. It returns 0 if no call has failed for that reason since the
+// node started.
 func (g *Gate) LastForged() int64 { return g.lastForged.Load() }
 
 // countForged counts a call that failed because a stored object was tampered with outside the
@@ -190,10 +191,12 @@ func (g *Gate) countForged(a *Attempt, err error) {
 	g.throttle.count(k, a.origin.addr, subjectNames(a.Subjects)...)
 }
 
-// recordRejection commits the audit records of a denied or failed call. If the caller has exceeded
-// its rate of such records, its vault is out of requests, or the disks are full, it only counts the
-// call, and succeeds too. The client must learn the real error: to an agent, any other would mean
-// that it can keep its values.
+// recordRejection commits the audit records of a denied or failed call. It only increments a
+// counter instead if the caller has caused too many of these records, if the caller's vault has
+// exceeded its request rate, or if the disks are full.
+//
+// Those three cases are not errors, because the client must receive the original rejection. An
+// agent that received a different error would keep using its secret values.
 func (g *Gate) recordRejection(
 	ctx context.Context, c *Call, a *Attempt, decision fsm.Decision, build func() ([]fsm.Audit, error),
 ) error {
@@ -266,8 +269,8 @@ func (g *Gate) Run(ctx context.Context) {
 }
 
 // flushCounts commits the pending counts of rejected calls as audit records. If a commit fails, its
-// counts stay pending. The records are rate limited unless `last` is true,
-// which marks the final flush before shutdown.
+// counts stay pending. The records are normally rate limited. Set `last` for the final flush before
+// shutdown, which ignores the limit.
 func (g *Gate) flushCounts(ctx context.Context, last bool) {
 	store := g.node.Store()
 	c, ok := store.Cluster()

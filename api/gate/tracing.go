@@ -13,9 +13,9 @@ import (
 // Tracer traces calls on this node; package observe implements it. It receives method names and
 // outcomes, but never principals or resources.
 type Tracer interface {
-	// Begin starts a child of the span in ctx. If ctx has no span, the new span joins the trace
-	// given by `parent`, the client's W3C traceparent header. The caller must call `end` exactly
-	// once.
+	// Begin starts a span. If ctx already has a span, the new span is its child. Otherwise the new
+	// span joins the trace given by `parent`, the client's W3C traceparent header. The caller must
+	// call `end` exactly once.
 	Begin(ctx context.Context, name, parent string) (within context.Context, end func(code codes.Code))
 }
 

@@ -10,12 +10,15 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// This file enforces the boundary between vaults. It decides which roles count for a request, and
-// whether the request crosses into another vault without a share.
+// This file enforces the isolation between vaults. It decides which roles apply to a request, and
+// whether the request accesses a resource that another vault has not shared.
 
-// RequestOf returns the policy request for an action of the caller, or of a principal from
-// View.Lookup. The argument runVault is the vault of the pipeline that a user runs, if any. The
-// attempt depends on the roles and shares that the result is based on.
+// RequestOf builds the input to policy evaluation for principal `who` and the action in t. The
+// principal is the caller, or comes from View.Lookup. If a user runs a pipeline, runVault is that
+// pipeline's vault.
+//
+// The gate retries the call if the roles or shares that RequestOf read change before the command is
+// applied.
 func (a *Attempt) RequestOf(who *Caller, runVault string, t *Subject) (q policy.Request, err error) {
 	q = policy.Request{
 		Principal: who.Principal, Action: t.Action, Resource: t.Resource, Granted: t.Granted,
@@ -29,8 +32,8 @@ func (a *Attempt) RequestOf(who *Caller, runVault string, t *Subject) (q policy.
 	return q, err
 }
 
-// RolesIn returns the caller's roles that count for an action on a resource: the cluster-wide ones,
-// and those in the resource's vault.
+// RolesIn returns the caller's roles that apply to the action and resource in t: the cluster-wide
+// roles, and the roles in the resource's vault.
 func (a *Attempt) RolesIn(t Subject) ([]string, error) { return a.rolesFor(a.Caller, &t) }
 
 func (a *Attempt) rolesFor(who *Caller, t *Subject) ([]string, error) {
@@ -38,8 +41,9 @@ func (a *Attempt) rolesFor(who *Caller, t *Subject) ([]string, error) {
 	switch {
 	case !t.Action.HasVaultScope():
 		return who.Roles, nil
-	// More roles would change nothing. Without this case, a team could keep a cluster-wide
-	// SecurityEngineer's requests stale by changing its roles in a loop.
+	// A cluster-wide SecurityEngineer gains nothing from vault roles here, so don't read them. If
+	// the call depended on them, a team could force it to retry forever by changing the vault's
+	// roles in a loop.
 	case slices.Contains(who.Roles, policy.SecurityEngineer) && !t.Action.IsCustomizable():
 		return who.Roles, nil
 	case t.Resource.IsAnyVault():
@@ -104,9 +108,12 @@ func (a *Attempt) bindingsIn(who *Caller, vault string) ([]fsm.RoleBinding, erro
 	return bindings, nil
 }
 
-// IsWithheld reports whether a login lacks one of its user's roles in a vault. A device code can be
-// phished, so such a login is no SecurityEngineer unless the SSO settings allow it. The login stays
-// valid, so that one team cannot end the logins of another team's users by granting them a role.
+// IsWithheld reports whether the vault role b is disabled for the current login of `who`. That is
+// the case for the SecurityEngineer role after a device flow login, which can be phished. The SSO
+// settings can turn this restriction off.
+//
+// Only the role is disabled, and the login stays valid. Otherwise one team could log out another
+// team's users by granting them the role.
 func (v View) IsWithheld(who *Caller, b fsm.RoleBinding) bool {
 	if b.Role != policy.SecurityEngineer || who.Method != MethodDevice {
 		return false
@@ -135,7 +142,8 @@ func (v View) vaultsWithRoles(who *Caller) (vaults []string) {
 	return slices.Compact(vaults)
 }
 
-// dependOnGrants adds the roles, shares and group permissions of a vault to the read set, once.
+// dependOnGrants makes the gate retry the call if the vault's roles, shares or group permissions
+// change before the command is applied. Repeated calls have no further effect.
 func (a *Attempt) dependOnGrants(vault string) {
 	object := fsm.ObjVaultGrants(vault)
 	if !slices.ContainsFunc(a.extraReads, func(r fsm.Read) bool { return r.Object == object }) {
@@ -143,8 +151,9 @@ func (a *Attempt) dependOnGrants(vault string) {
 	}
 }
 
-// isForeign reports whether a workload, or a user's run of a pipeline, asks for something in another
-// vault that is not shared with its own. Without a run, a user has only the access of their roles.
+// isForeign reports whether a job requests a resource in another vault that is not shared with the
+// job's own vault. A job is a workload, or a user who runs a pipeline. For a user's access without
+// a pipeline, it returns false, because the user's roles alone decide.
 func (a *Attempt) isForeign(who *Caller, runVault string, t *Subject) (bool, error) {
 	home := who.Principal.Vault()
 	if home == "" {
@@ -167,8 +176,8 @@ var shareKinds = map[string]string{
 	"secret": fsm.ShareSecret, "lease role": fsm.ShareLeaseRole, "upstream": fsm.ShareUpstream,
 }
 
-// IsShared reports whether the runs of the vault `with` can be given a resource: it is in that
-// vault, or its own vault shares it. The result does not depend on whether the resource exists.
+// IsShared reports whether jobs in the vault `with` can be given access to r. That is true if r is
+// in that vault, or if r's vault shares r with it. The result does not depend on whether r exists.
 func (a *Attempt) IsShared(r policy.Resource, with string) (bool, error) {
 	if r.Vault() == with {
 		return true, nil
@@ -187,8 +196,9 @@ func (a *Attempt) IsShared(r policy.Resource, with string) (bool, error) {
 	return false, nil
 }
 
-// FindDelegation returns the delegation of a vault, and whether the vault is delegated. The attempt
-// depends on the result.
+// FindDelegation reports whether a vault is delegated (managed by its own team), and returns the
+// delegation's settings. The gate retries the call if the delegation changes before the command is
+// applied.
 func (a *Attempt) FindDelegation(vault string) (fsm.Delegation, bool, error) {
 	a.DependOn(fsm.ObjDelegation(vault))
 	d, ok := a.Store.Delegation(vault)
@@ -198,8 +208,8 @@ func (a *Attempt) FindDelegation(vault string) (fsm.Delegation, bool, error) {
 	return d, true, a.VerifyMAC(d, d.MAC, fsm.ObjDelegation(vault))
 }
 
-// Vaults is a set of vaults, in the order of the names VAULT/NAME. The only element "" stands for
-// all vaults, as in the list methods of fsm.Store.
+// Vaults is a set of vault names, sorted as if each name ended in "/". That matches the order of
+// VAULT/NAME keys. Vaults{""} means all vaults, as "" does in the list methods of fsm.Store.
 type Vaults []string
 
 // Has reports whether the set contains a vault. Has("") reports whether it contains all vaults.
@@ -214,9 +224,9 @@ func (v Vaults) With(vault string) Vaults {
 	return slices.Insert(slices.Clone(v), i, vault)
 }
 
-// Vaults returns the vaults that a list covers: the named vault, or if vault is "", all those in
-// which the caller may perform the action. The call must have been authorized for
-// OnVault(action, vault).
+// Vaults returns the vaults that a list call should cover. If `vault` is set, that is the only one.
+// If it is "", the result is every vault in which the caller may perform the action. The call must
+// have been authorized for OnVault(action, vault).
 func (res *Result) Vaults(action policy.Action, vault string) (Vaults, error) {
 	if vault != "" {
 		return Vaults{vault}, nil
@@ -225,8 +235,9 @@ func (res *Result) Vaults(action policy.Action, vault string) (Vaults, error) {
 	return a.Vaults(action)
 }
 
-// Vaults returns the vaults in which the caller's roles allow an action. The attempt does not depend
-// on them, because any team can grant the caller a role and then keep changing its roles.
+// Vaults returns the vaults in which the caller's roles allow an action. A concurrent change to
+// those roles does not make the gate retry the call. If it did, any team could block the call by
+// granting the caller a role and then changing its vault's roles in a loop.
 func (a *Attempt) Vaults(action policy.Action) (vaults Vaults, _ error) {
 	a = a.Query()
 	if all, err := a.Allows(OnSystem(action)); err != nil {
@@ -244,8 +255,8 @@ func (a *Attempt) Vaults(action policy.Action) (vaults Vaults, _ error) {
 	return vaults, nil
 }
 
-// InVaults concatenates the lists of several vaults. The `list` argument is a method like
-// fsm.Store.WorkloadsAfter, whose cursors have the form VAULT/NAME.
+// InVaults calls `list` for each vault and concatenates the results. The `list` argument is a
+// method like fsm.Store.WorkloadsAfter, whose cursors have the form VAULT/NAME.
 func InVaults[T any](vaults Vaults, after string, list func(vault, after string) iter.Seq2[string, T]) iter.Seq2[string, T] {
 	return func(yield func(string, T) bool) {
 		for _, vault := range vaults {
@@ -258,8 +269,8 @@ func InVaults[T any](vaults Vaults, after string, list func(vault, after string)
 	}
 }
 
-// scopeHint explains a denial to a caller whose roles count only in other vaults, or with another
-// login method.
+// scopeHint returns an explanation for a denied caller whose roles apply only in other vaults, or
+// only with another login method.
 func (a *Attempt) scopeHint(t *Subject) string {
 	withheld := func(b fsm.RoleBinding) bool {
 		return (t.Resource.IsAnyVault() || b.Vault == t.Resource.Vault()) && a.IsWithheld(a.Caller, b)

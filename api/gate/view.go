@@ -34,7 +34,7 @@ func (g *Gate) leaderView() (View, error) {
 	if _, err := g.node.Keyring(); err != nil && (!known || g.node.IsLeader()) {
 		return View{}, err // "sealed" is a more useful error than "no leader"
 	}
-	// may name this node itself, if it was only just elected
+	// The leader in this error may be this node itself, if it was just elected.
 	return View{}, &cluster.NotLeaderError{Leader: leader}
 }
 

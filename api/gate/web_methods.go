@@ -5,8 +5,8 @@ import (
 	"github.com/hizo/hizo/api/policy"
 )
 
-// webRule is what a web session must provide to call a method, in addition to having the
-// permission.
+// webRule says what a web session needs, in addition to the permission, in order to call a method.
+// An example is a passkey signature.
 type webRule int
 
 const (
@@ -15,12 +15,13 @@ const (
 	webSigned                    // the user must give a justification and sign the request with a passkey
 )
 
-// webRuleOf returns the webRule for a gRPC method. A mutating method needs a passkey signature
-// unless it is listed here.
+// webRuleOf returns the webRule for a gRPC method. By default, a mutating method needs a passkey
+// signature. The switch below lists the exceptions.
 func webRuleOf(method string) webRule {
 	switch method {
 	case hizov1.SecretService_Reveal_FullMethodName,
-		// read-only, but connects to an address that the caller chooses
+		// This method is read-only, but needs a signature because it connects to an address that
+		// the caller chooses.
 		hizov1.SinkService_TestSink_FullMethodName:
 		return webSigned
 

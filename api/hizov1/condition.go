@@ -6,8 +6,8 @@ import "strings"
 // GetOverviewResponse_Item.Kind. The values are stable. docs/operate/monitoring.md describes each of them.
 type Condition string
 
-// Conditions of the whole cluster. Clients derive the first three from ClusterService.Status,
-// because GetOverview fails while they last.
+// Conditions of the whole cluster. GetOverview fails during the first three, so clients detect
+// those with ClusterService.Status instead.
 const (
 	ClusterNoLeader       Condition = "cluster.no-leader"
 	ClusterSealed         Condition = "cluster.sealed"
@@ -73,13 +73,14 @@ func (c Condition) Topic() string {
 	return topic
 }
 
-// Warning returns an item for a pending decision or an upcoming failure. The name is that of the
-// affected node or object, or empty. The command shows details or resolves the condition.
+// Warning returns an overview item that reports c as a pending decision or an upcoming failure. The
+// `name` argument is the affected node or object, and may be empty. The `command` argument is a
+// command that the user can run to see details or to resolve the condition.
 func (c Condition) Warning(name, text, command string) *GetOverviewResponse_Item {
 	return &GetOverviewResponse_Item{Kind: string(c), Name: name, Text: text, Command: command}
 }
 
-// Failure is like Warning, but for something that fails now.
+// Failure is like Warning, but reports something that is already failing.
 func (c Condition) Failure(name, text, command string) *GetOverviewResponse_Item {
 	item := c.Warning(name, text, command)
 	item.Failing = true

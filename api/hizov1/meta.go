@@ -6,9 +6,9 @@ package hizov1
 const (
 	MetaAuthorization = "authorization"   // "Bearer hizo_…"
 	MetaRequestID     = "hizo-request-id" // a UUIDv7 that stays the same when a request is retried
-	// MetaAttempt carries an attempt's timestamp in Unix microseconds, which must increase with
-	// each retry. The timestamp stops a delayed attempt from replacing the token or lease created
-	// by a newer attempt.
+	// MetaAttempt carries the time at which the client sent this try of a request, in Unix
+	// microseconds. It must increase with each retry. The server uses it to keep a delayed earlier
+	// try from replacing the token or lease that a later try created.
 	MetaAttempt = "hizo-attempt"
 	// MetaLeaderGone carries the address of a leader that the client could not reach. The receiving
 	// node then waits briefly for a new leader, instead of redirecting the client to the same
@@ -80,7 +80,8 @@ const (
 	ReasonUsed       = "USED"
 	ReasonWrongShare = "WRONG_SHARE" // the metadata "index" identifies the wrong key share
 	ReasonClockSkew  = "CLOCK_SKEW"
-	// An earlier attempt succeeded, but its response can be sent only once and was lost.
+	// An earlier try of this request succeeded, but the client did not receive the response. That
+	// response cannot be sent a second time.
 	ReasonResponseLost = "RESPONSE_LOST"
 	// This node lags behind the other nodes or knows no leader. The client should use another node.
 	ReasonBehind   = "BEHIND"
@@ -104,8 +105,8 @@ const (
 	InfoField          = "field"
 	InfoRetryAfter     = "retry_after_ms"
 	InfoIndex          = "index"
-	// InfoSealedBy is the metadata key whose value is SealedByCommand if the cluster was sealed
-	// deliberately. Without this entry, the nodes may still unseal automatically.
+	// InfoSealedBy is a metadata key of SEALED errors. Its value is SealedByCommand if the cluster
+	// was sealed deliberately. If the key is absent, the nodes may still unseal automatically.
 	InfoSealedBy = "sealed_by"
 	// InfoPasskey is set on PASSKEY_NEEDED errors. It holds the options for the browser's WebAuthn
 	// call, as JSON.

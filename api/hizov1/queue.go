@@ -2,8 +2,8 @@ package hizov1
 
 import "time"
 
-// A busy node queues new connections before their TLS handshake. It sends notices to waiting
-// clients that request them, so that those clients can tell a busy node from a hung node.
+// A busy node queues new connections before their TLS handshake. A waiting client can ask for
+// periodic notices (QueueNotice), which let it distinguish a busy node from a hung node.
 const (
 	// JobProtocol is an extra ALPN name (RFC 7301) that the node never selects. A client offers it
 	// to signal that it is starting a job and accepts QueueNotice. Jobs wait in a separate queue,
@@ -16,9 +16,9 @@ const (
 	QueueNotice = "\x14\x03\x03\x00\x01\x01"
 )
 
-// QueueNoticeTime is the waiting time that one QueueNotice grants. A node may send several notices
-// at once, and their times add up. A client should try other nodes if the total, plus one extra
-// QueueNoticeTime, passes without a new notice.
+// QueueNoticeTime is how much longer a client should wait for each QueueNotice that it receives. A
+// node may send several notices at once, and their times add up. If the accumulated time plus one
+// extra QueueNoticeTime passes without a new notice, the client should try other nodes.
 const QueueNoticeTime = 500 * time.Millisecond
 
 // MaxQueueNoticeTime caps the waiting time that a client can accumulate from queue notices.

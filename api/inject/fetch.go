@@ -31,8 +31,9 @@ type Request struct {
 	// unknown. Secret rotations keep the values valid for that long (see Values.Until). If Lifetime
 	// is set, References must not name specific versions.
 	Lifetime time.Duration
-	// Consumer is true if the caller will register as a consumer of the secrets (see WatchService).
-	// This keeps the caller from being listed twice in a rotation's status.
+	// Consumer is true if the caller will report the secret versions that it uses to WatchService.
+	// A rotation's status then lists the caller only once, as a consumer, and not also as a
+	// recipient.
 	Consumer bool
 }
 
@@ -142,8 +143,8 @@ func decryptResponse(key *hybrid.Key, r Request, resp *hizov1.InjectResponse) (*
 		return out, err
 	}
 	out.Offline = time.Duration(resp.GetOfflineSeconds()) * time.Second
-	// A composed variable is a template with secret references. The response lists the values for
-	// templates after the values for r.References.
+	// A composed variable is a template that contains secret references. In the response, the
+	// values of those references follow the values of r.References.
 	refs, composed := slices.Clone(r.References), map[int]composedAt{}
 	for i, v := range resp.GetVariables() {
 		if !name.IsComposition(v.GetSource()) {
@@ -209,7 +210,8 @@ func decryptResponse(key *hybrid.Key, r Request, resp *hizov1.InjectResponse) (*
 	return out, nil
 }
 
-// composedAt is the range of a response's values that belongs to a composed variable.
+// composedAt locates the values for one template variable (a name.Composition). They are at the
+// indexes [from, to) of the response's values.
 type composedAt struct {
 	text     *name.Composition
 	from, to int

@@ -130,8 +130,8 @@ func TestFetchValidatesTheResponse(t *testing.T) {
 	}
 }
 
-// Fetch never returns an expiry later than the one that the cluster recorded, whether measured by
-// the local clock or by the cluster's clock.
+// The expiry that Fetch returns must never be later than the expiry that the cluster recorded. This
+// must hold by both the local clock and the cluster's clock.
 func TestFetchRequiresARecordedExpiry(t *testing.T) {
 	fetch := func(recorded int64) (*inject.Values, error) {
 		cluster := &liar{t: t, change: func(r *hizov1.InjectResponse) { r.UntilUnix = recorded }}

@@ -25,8 +25,8 @@ const (
 )
 
 // NewSender returns the Sender that encrypts the values of one response. Put the Sender's
-// EncryptedKey in the response_key field. NewSender returns hybrid.ErrPublicKey unless executionKey
-// is an MLKEM768-X25519 public key.
+// EncryptedKey in the response_key field. The executionKey must be an MLKEM768-X25519 public key;
+// otherwise the error is hybrid.ErrPublicKey.
 func NewSender(executionKey []byte) (*hybrid.Sender, error) {
 	return hybrid.NewSender(executionKey, []byte(responseKeyInfo))
 }
@@ -62,7 +62,7 @@ func (t Target) Info() []byte {
 	return aad.AppendUint32(b, t.Version)
 }
 
-// ClusterText formats a cluster ID as 32 hex digits, as Target and messages use it.
+// ClusterText formats a cluster ID as 32 hex digits, the form used in Target and in messages.
 func ClusterText(id [16]byte) string { return hex.EncodeToString(id[:]) }
 
 // SealValue encrypts a value for a response.

@@ -13,7 +13,8 @@ import (
 
 const upstreamDomain = "hizo/upstream/v1"
 
-// UpstreamTarget is like Target, for an upstream's credential that is sent to a broker.
+// UpstreamTarget is like Target, but for the credential of an upstream server. The credential is
+// sent to a credential proxy (broker), which connects to that server for a job.
 type UpstreamTarget struct {
 	Cluster   string // cluster ID as 32 hex digits
 	Principal string // recipient, such as "workload/train"

@@ -36,7 +36,7 @@ import (
 
 const webOrigin = "https://hizo.test"
 
-// call is one request of a team's caller.
+// call is one request, sent by a member of a team.
 type call struct {
 	who      role
 	method   string // as in row
@@ -69,7 +69,8 @@ type response struct {
 
 var variable = regexp.MustCompile(`\$\w+`)
 
-// foreignNames returns how many variables of a request can be replaced by another team's.
+// foreignNames returns the number of variables in a request that stand for a team's names, such as
+// $v. A test can replace each of them with another team's name.
 func foreignNames(request string) (n int) {
 	for _, v := range variable.FindAllString(request, -1) {
 		if isName(v[1:]) {
@@ -81,8 +82,8 @@ func foreignNames(request string) (n int) {
 
 func isName(variable string) bool { return variable[0] >= 'a' }
 
-// expand replaces the variables of a request. If bit i of `foreign` is set, the i-th name is taken
-// from the other team.
+// expand substitutes the variables in a request with t's values. The `foreign` argument is a bit
+// mask: if bit i is set, the i-th name variable gets its value from `other` instead.
 func (t *team) expand(request string, other *team, foreign uint) string {
 	return variable.ReplaceAllStringFunc(request, func(v string) string {
 		from := t
@@ -112,7 +113,8 @@ func (t *team) must(who role, method, request string) *response {
 	return r
 }
 
-// account returns the key of a caller in lab.tokens. For a user, that is the user's name.
+// account returns the key under which lab.tokens stores the token of `who`. For a user, the key is
+// the user's name.
 func (t *team) account(who role) string {
 	if slices.Contains(members, who) {
 		return t.vault + "-" + string(who)
@@ -137,7 +139,7 @@ func (t *team) token(who role) string {
 	return t.tokens[account]
 }
 
-// pathOf returns the URL path of row.method.
+// pathOf returns the URL path for a method that is written as in the field row.method.
 func pathOf(method string) string {
 	if strings.HasPrefix(method, "/") {
 		return method
@@ -171,7 +173,8 @@ func (t *team) send(c call) *response {
 	return r
 }
 
-// open starts a call. The returned function ends it, and returns all that was received.
+// open starts a call. The returned function ends the call, and returns everything that the call
+// received.
 func (t *team) open(c call) (finish func() *response) {
 	ctx, cancel := context.WithCancel(t.context(c))
 	done := make(chan *response, 1)
@@ -235,7 +238,8 @@ func (t *team) exchange(ctx context.Context, c call) *response {
 	return r
 }
 
-// callAsBrowser makes a call as the web UI does, and responds to a request for a new passkey.
+// callAsBrowser makes a call in the same way as the web UI. If the server asks for a passkey, it
+// responds with a newly created one.
 func (t *team) callAsBrowser(ctx context.Context, path string, in, out proto.Message) error {
 	hooks := server.HooksForTest(t.Server(t.Nodes[0].ID).Server.Server)
 	err := hooks.InvokeAsPage(ctx, webOrigin, path, in, out)
@@ -263,7 +267,7 @@ func (t *team) exchangeHTTP(ctx context.Context, verb, path, contentType string,
 	if resp.StatusCode != http.StatusOK {
 		r.reason = resp.Status
 	}
-	// Take the JSON objects out of the body, whatever its framing.
+	// Extract the JSON objects from the body, and skip any stream framing around them.
 	for rest, _ := io.ReadAll(resp.Body); len(rest) > 0; {
 		var object json.RawMessage
 		if bytes.HasPrefix(rest, []byte(`{"`)) && json.NewDecoder(bytes.NewReader(rest)).Decode(&object) == nil {
@@ -293,7 +297,8 @@ func (r *response) add(m proto.Message, err error) {
 	r.json = append(r.json, must(protojson.Marshal(m)))
 }
 
-// field returns a field of the first message, such as "lease.id". Of a list, it takes the first item.
+// field returns the value at a path, such as "lease.id", in the response's first message. If the
+// path passes through a list, it uses the list's first item.
 func (r *response) field(path string) string {
 	v := protoreflect.ValueOfMessage(r.messages[0].ProtoReflect())
 	for name := range strings.SplitSeq(path, ".") {
@@ -324,7 +329,7 @@ var (
 // String returns the response without log positions and random IDs.
 func (r *response) String() string { return r.without("") }
 
-// without is like String, but also leaves out the list items that contain the given text.
+// without is like String, but also omits the list items that contain the given text.
 func (r *response) without(text string) string {
 	var mask func(key string, v any) any
 	mask = func(key string, v any) any {
@@ -369,7 +374,8 @@ func (r *response) without(text string) string {
 		var object map[string]any
 		_ = json.Unmarshal(data, &object)
 		mask("", object)
-		// A watch groups its events at will, and also sends messages that have only a cursor.
+		// A watch may batch its events into messages in any way, and some messages have only a
+		// cursor. So compare the individual events rather than the messages.
 		events, _ := object["events"].([]any)
 		delete(object, "events")
 		if len(object) > 0 {

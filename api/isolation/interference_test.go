@@ -21,10 +21,13 @@ var (
 	seeds     = flag.Int("seeds", testenv.Size(1, 2), "number of seeds of TestNonInterference")
 )
 
-// TestNonInterference sends the same random calls of team b to two clusters. Only the first has team
-// a, which sends random calls with half of the names taken from b. All that b sees must be equal:
-// responses, watch events, injected values and the calls to its servers. With a share, only what
-// names the shared secret can differ.
+// TestNonInterference checks that team a cannot affect what team b observes. Team b sends the same
+// random calls to two clusters. Team a exists only in the first cluster, where it sends random
+// calls in which half of the names are b's.
+//
+// Team b must see the same in both clusters: responses, watch events, injected values and the calls
+// to its servers. If a secret is shared between the teams, only results that name that secret may
+// differ.
 func TestNonInterference(t *testing.T) {
 	t.Parallel()
 	for seed := *firstSeed; seed < *firstSeed+uint64(*seeds); seed++ {
@@ -70,7 +73,8 @@ func (e *experiment) share(how string) {
 				`vault:"$v" name:"p" set{name:"SHARED" reference:"hizo://`+from.vault+`/handed-over#password"}`)
 		}
 	}
-	// $v is b's vault in half of the calls, so these rows serve both directions.
+	// In half of the calls, $v is replaced by team b's vault. So the same rows work whether team a
+	// or team b shares the secret.
 	e.extra = []row{
 		{method: "SecretService/Put", request: `vault:"$v" path:"handed-over" text{key:"password" value:"other"}
 			text{key:"HTTPS_PROXY" value:"proxy.example"}`},
@@ -97,8 +101,9 @@ func (e *experiment) run(steps int) {
 		}
 		if e.extra != nil {
 			e.attack(e.draw(e.extra))
-			// With a share, a's changes wake b's watches, which then defer their next check. That is
-			// only latency, but it decides which of b's events a resync replaces.
+			// If a secret is shared, team a's changes wake team b's watches, which then delay their
+			// next check. The delay is harmless, but it changes which of b's events are replaced by
+			// a resync. So wait for the delay to pass.
 			settle()
 		}
 		e.observe(e.draw(e.rows))
@@ -117,7 +122,8 @@ func (e *experiment) run(steps int) {
 	}
 }
 
-// draw returns a random row, and usually the caller who is entitled to it.
+// draw picks a random row (a request from the test table) and a caller to send it. The caller is
+// usually the one who is allowed to make that request.
 func (e *experiment) draw(rows []row) (row, role) {
 	r := rows[e.random.IntN(len(rows))]
 	if who := cmp.Or(r.by, lead); !slices.Contains(members, who) || e.random.IntN(5) > 0 {
@@ -126,7 +132,8 @@ func (e *experiment) draw(rows []row) (row, role) {
 	return r, members[e.random.IntN(len(members))]
 }
 
-// attack sends a row as team a. Each name is b's with a probability of one half.
+// attack sends the request in r as team a. Each name in the request is replaced by team b's name
+// with a probability of 50%.
 func (e *experiment) attack(r row, who role) {
 	a := e.pair[0].a
 	r.prepare(a)
@@ -136,10 +143,11 @@ func (e *experiment) attack(r row, who role) {
 	e.recent = append(e.recent, c)
 }
 
-// An ID token contains the number of its audit record, so its length depends on a log position.
+// sealedLength matches the length of an encrypted value, which can differ between the clusters: an
+// ID token contains the sequence number of its audit record.
 var sealedLength = regexp.MustCompile(`"sealed":\d+`)
 
-// observe sends a row as team b to both clusters.
+// observe sends the request in r to both clusters as team b.
 func (e *experiment) observe(r row, who role) {
 	var got [2]string
 	for i, l := range e.pair {
@@ -154,7 +162,8 @@ func (e *experiment) observe(r row, who role) {
 	settleAfter(r)
 }
 
-// compareValues compares what a run of b's pipeline gets, and what b's server has received.
+// compareValues checks that both clusters give team b's pipeline the same values, and have made the
+// same calls to team b's database server.
 func (e *experiment) compareValues() {
 	var values, calls [2]string
 	for i, l := range e.pair {

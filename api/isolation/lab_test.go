@@ -60,15 +60,15 @@ func simulate(t *testing.T, test func(t *testing.T, idp *issuertest.Provider)) {
 	})
 }
 
-// settle lets rotations and revocations finish. It returns at the start of a second, so that calls
-// to two clusters get the same timestamps.
+// settle waits for rotations and revocations to finish. It returns at the start of a second, so
+// that the next calls to the two clusters get the same timestamps.
 func settle() {
 	time.Sleep(time.Until(time.Now().Add(1500 * time.Millisecond).Truncate(time.Second)))
 	synctest.Wait()
 }
 
-// settleAfter is like settle, but cheaper for a row that starts no work in the background. Simulated
-// time costs CPU time, because the nodes' timers fire.
+// settleAfter is like settle, but usually skips the sleep if request r starts no background work.
+// Even a simulated sleep costs CPU time, because the nodes' timers fire.
 func settleAfter(r row) {
 	if background.MatchString(r.method) || time.Now().Nanosecond() > 5e8 {
 		settle()
@@ -82,7 +82,7 @@ var background = regexp.MustCompile(
 // role is a kind of caller.
 type role string
 
-// The callers of a team. The last three have no token.
+// The kinds of caller that belong to a team. The last three have no token.
 const (
 	lead        role = "lead"   // SecurityEngineer of the team's vault
 	owner       role = "owner"  // PipelineOwner
@@ -193,8 +193,8 @@ func (l *lab) dial(certs ...tls.Certificate) *grpc.ClientConn {
 	return conn
 }
 
-// setUp does the work of the cluster's administrator. Its policy permits as much as a policy can,
-// so that only the boundary keeps the teams apart.
+// setUp configures the cluster as its administrator would. The policy that it stores is as
+// permissive as possible, so that only the isolation between vaults keeps the teams apart.
 func (l *lab) setUp() {
 	for _, t := range []*team{l.a, l.b, l.newTeam("team-c", "10.0.0.3")} {
 		t.must(admin, "VaultService/CreateVault", `name:"$v"`)
@@ -222,7 +222,8 @@ func (l *lab) setUp() {
 		`issuer{name:"mesh" kind:"spiffe" url:"spiffe://example.org" keys:"$Bundle"}`)
 }
 
-// setUpIDTokens is not part of setUp, because generating the RSA key is slow.
+// setUpIDTokens configures the ID token provider and publishes its key. It is separate from setUp
+// because generating the RSA key is slow.
 func (l *lab) setUpIDTokens() {
 	l.a.must(admin, "IDTokenService/PutIDProvider", `url:"https://id.example"`)
 	l.vars["IDKey"] = l.a.must(admin, "IDTokenService/PublishIDKeys", ``).field("keys.id")
@@ -260,7 +261,8 @@ func (t *team) populate() {
 	}
 }
 
-// encrypt returns the team's value as an encrypted variable of the pipeline p.
+// encrypt encrypts the team's secret value for the given variable of the pipeline named "p", and
+// returns the ciphertext.
 func (t *team) encrypt(variable string) string {
 	file := t.must(lead, "PipelineService/GetPipelineKey", `vault:"$v" name:"p"`).field("file")
 	key := must(encryptedvar.ParseKey([]byte(file)))
@@ -268,14 +270,16 @@ func (t *team) encrypt(variable string) string {
 		secret.New([]byte(t.own["Value"])))).Text()
 }
 
-// newCSR sets the variable CSR, and returns the private key.
+// newCSR stores a new certificate signing request in the request variable $CSR, and returns its
+// private key.
 func (t *team) newCSR() *ecdsa.PrivateKey {
 	key := must(ecdsa.GenerateKey(elliptic.P256(), rand.Reader))
 	t.own["CSR"] = string(must(x509.CreateCertificateRequest(rand.Reader, &x509.CertificateRequest{}, key)))
 	return key
 }
 
-// connectWithCertificates gives the workload idle each kind of credential.
+// connectWithCertificates gives each kind of credential to the workload named "idle", and opens
+// connections that use its certificates.
 func (t *team) connectWithCertificates() {
 	key := t.newCSR()
 	block, _ := pem.Decode([]byte(
@@ -286,8 +290,8 @@ func (t *team) connectWithCertificates() {
 	t.certs[svid] = t.dial(t.spiffe.SVID("/"+t.vault, time.Hour, nil))
 }
 
-// startPair starts two equal clusters. Both get the objects of the team that `observer` selects,
-// and only the first gets those of the other team.
+// startPair starts two identically configured clusters. The cluster `full` has the objects of both
+// teams. The cluster `bare` has only the objects of the team that `observer` selects.
 func startPair(t *testing.T, idp *issuertest.Provider, observer func(*lab) *team, change func(*apitest.Options)) (
 	full, bare *lab,
 ) {
@@ -307,8 +311,8 @@ func startPair(t *testing.T, idp *issuertest.Provider, observer func(*lab) *team
 	return full, bare
 }
 
-// servers stands for the database servers of all teams. It implements target.Target and
-// target.Users, and records the calls.
+// servers is a fake for the database servers of all teams. It implements target.Target and
+// target.Users, and records the calls that it receives.
 type servers struct {
 	mu    sync.Mutex
 	calls map[string][]string // by host
@@ -326,7 +330,7 @@ func (s *servers) record(config map[string]string, step string, values ...target
 	return nil
 }
 
-// take returns the calls that a host has received since the last call of take, sorted.
+// take returns the sorted list of calls that a host has received, and clears that list.
 func (s *servers) take(host string) []string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -349,7 +353,7 @@ func (s *servers) DryRun(_ context.Context, a target.Attempt) (r target.Report) 
 	return r
 }
 
-// Destinations returns what the vault's allowlist must have.
+// Destinations returns the addresses that must be on the vault's allowlist.
 func (s *servers) Destinations(config map[string]string) []string {
 	return []string{config["host"] + ":5432"}
 }

@@ -8,8 +8,8 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// Each test is one way in which the lead of team a could try to reach team b. The other paths are in
-// the tests of package api.
+// Each test in this file tries one attack path by which team a's SecurityEngineer (its lead) could
+// gain access to team b. The tests of package api cover the other attack paths.
 
 const (
 	denied          = hizov1.ReasonPermissionDenied
@@ -17,7 +17,8 @@ const (
 	unauthenticated = hizov1.ReasonUnauthenticated
 )
 
-// tryPath runs a test with two teams, and then checks that b's job still logs in and gets its values.
+// tryPath runs an attack test with teams a and b. It then checks that team b's job can still log in
+// and get its values.
 func tryPath(t *testing.T, test func(a, b *team)) {
 	simulate(t, func(t *testing.T, idp *issuertest.Provider) {
 		l := startLab(t, idp, nil)
@@ -57,7 +58,8 @@ func TestPath01_ReferenceToAnotherVault(t *testing.T) {
 			a.rejects(denied, lead, "PipelineService/SetVariables", request)
 			a.rejects(denied, admin, "PipelineService/SetVariables", request)
 		}
-		// A share covers neither a lease role nor an upstream of the same name, nor #*.
+		// Sharing a secret does not share a lease role or an upstream with the same name. It does
+		// not allow a wildcard reference (#*) either.
 		b.must(lead, "VaultService/AddShare", `resource:"hizo://$v/db" with:"team-a"`)
 		a.must(lead, "PipelineService/SetVariables", set("X", "hizo://team-b/db#password"))
 		a.rejects(denied, lead, "PipelineService/SetVariables", set("X", "hizo-lease://team-b/db#password"))
@@ -113,7 +115,7 @@ func TestPath05_BindingThatMatchesForeignTokens(t *testing.T) {
 			a.t.Errorf("escalation: a login that names b's pipeline: %s", got)
 		}
 
-		// The jobs of a vault that is not delegated need not name it.
+		// If a vault is not delegated, its jobs can log in without naming the vault.
 		c := a.newTeam("plain", "")
 		c.must(admin, "VaultService/CreateVault", `name:"$v"`)
 		c.must(admin, "IdentityService/CreateWorkload", `name:"$v/job"`)
@@ -125,7 +127,8 @@ func TestPath05_BindingThatMatchesForeignTokens(t *testing.T) {
 	})
 }
 
-// The lab's policy permits every workload to use everything.
+// The test cluster's policy permits every workload to use everything. A new workload must still be
+// unable to reach another team's vault.
 func TestPath06_PolicyForEveryWorkload(t *testing.T) {
 	tryPath(t, func(a, _ *team) {
 		a.must(lead, "IdentityService/CreateWorkload", `name:"$v/new"`)
@@ -198,7 +201,8 @@ func TestPath14_StopForeignWorkload(t *testing.T) {
 	})
 }
 
-// TestEveryMethod also compares the counts in these responses. Package vaultapi tests sys/mounts.
+// Lists that name no vault must not reveal another team's objects. The counts in these responses
+// are compared by TestEveryMethod, and the sys/mounts route is tested in package vaultapi.
 func TestPath15_ListsWithoutAVault(t *testing.T) {
 	tryPath(t, func(a, b *team) {
 		a.must(lead, "RotationService/Pause", `vault:"$v" path:"key"`)

@@ -34,9 +34,10 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// The scopes of the kinds of objects in fsm/object.go.
+// Each kind of stored object in fsm/object.go is classified below by who owns it.
 var (
-	// These belong to the vault or the principal that their key or their value names.
+	// An object of these kinds belongs to one vault or principal, which is named in the object's
+	// key or value.
 	ownedKinds = strings.Fields(`
 		vault key keygen keyrotation delegation vaultgrants usage secretuses share sharedwith
 		secret metadata version data
@@ -46,16 +47,18 @@ var (
 		rotation rotated recipients requester exposure
 		leaserole leaseterms lease leasemark leasedue leasequeue leasedead leaseof
 		consumer consumercall consumers using event`)
-	// Only a cluster-wide role or a key holder changes these.
+	// Objects of these kinds can be changed only by a cluster-wide role or a key holder.
 	clusterKinds = strings.Fields(`
 		cluster level voters clock recovered backup member membership jointoken givenup deal signers operators
 		enrolment access policy policies issuer issuers issuermark idprovider sso
 		sink sinks sinkchange archived retention`)
-	// These hold positions in the log, and what has to be deleted when. Every team's calls change them.
+	// Objects of these kinds hold log positions and deletion schedules. Calls from any team change
+	// them.
 	sharedKinds = strings.Fields(`checkpoint auditmarks sinkcursor claimbindings rotations events request expiry`)
 )
 
-// declared returns what a pattern's group matches in the files of the source tree.
+// declared searches the source files that match the glob `files` for a regular expression. It
+// returns the first capture group of each match.
 func declared(t *testing.T, files, pattern string) (names []string) {
 	for _, file := range must(filepath.Glob(filepath.Join("..", "..", files))) {
 		for _, match := range regexp.MustCompile(pattern).FindAllSubmatch(must(os.ReadFile(file)), -1) {
@@ -68,7 +71,7 @@ func declared(t *testing.T, files, pattern string) (names []string) {
 	return names
 }
 
-// checkScopes reports the names that are not in `scoped`.
+// checkScopes fails the test for each name that is missing from `scoped`.
 func checkScopes(t *testing.T, what string, names, scoped []string, where string) {
 	t.Helper()
 	for _, name := range names {
@@ -148,8 +151,9 @@ func TestAuditorsReadAllMetadata(t *testing.T) {
 	}
 }
 
-// TestEveryMethod sends each row to two clusters, of which only one has the objects of team b. Team
-// a must get the same responses from both, and must not change anything outside its vault.
+// TestEveryMethod sends each request in the test table to two clusters. Only one of the clusters
+// has team b's objects. Team a must get the same responses from both, and must not change anything
+// outside its vault.
 func TestEveryMethod(t *testing.T) {
 	simulate(t, func(t *testing.T, idp *issuertest.Provider) {
 		full, bare := startPair(t, idp, func(l *lab) *team { return l.a }, withSinksAndBackups(t))
@@ -171,7 +175,7 @@ func TestEveryMethod(t *testing.T) {
 	})
 }
 
-// pair holds the results of startPair.
+// pair holds the two clusters that startPair returns.
 type pair [2]*lab
 
 func (r row) prepare(teams ...*team) {
@@ -182,7 +186,8 @@ func (r row) prepare(teams ...*team) {
 	}
 }
 
-// remember sets the variables that a row keeps.
+// remember copies the response fields that are listed in r.keep to the variables in `in`, for use
+// by later requests.
 func (t *team) remember(r row, got *response, in map[string]string) {
 	for pair := range strings.FieldsSeq(r.keep) {
 		if name, field, _ := strings.Cut(pair, "="); len(got.messages) > 0 {
@@ -191,7 +196,8 @@ func (t *team) remember(r row, got *response, in map[string]string) {
 	}
 }
 
-// perform sends a row that has no vault scope, as a caller who is entitled.
+// perform sends request r, which is not specific to a vault, as the authorized caller `who`. It
+// checks that the outcome matches r.fails.
 func (t *team) perform(r row, who role) {
 	got := t.try(who, r.method, r.request)
 	if got.reason != r.fails {
@@ -200,7 +206,8 @@ func (t *team) perform(r row, who role) {
 	t.remember(r, got, t.vars)
 }
 
-// compare sends a request of team a to both clusters. The argument `foreign` is that of team.expand.
+// compare sends a request to both clusters as team a. The bit mask `foreign` selects the names to
+// replace with team b's; see team.expand.
 func (p pair) compare(c call, foreign uint) (got [2]*response) {
 	request := c.request
 	for i, l := range p {
@@ -213,7 +220,7 @@ func (p pair) compare(c call, foreign uint) (got [2]*response) {
 	return got
 }
 
-// compareOverHTTP checks that an RPC's HTTP route fails as the RPC has.
+// compareOverHTTP repeats a failed gRPC call over HTTP, and checks that it fails in the same way.
 func (p pair) compareOverHTTP(c call, foreign uint, overGRPC *response) {
 	if c.http = true; overGRPC.err == nil || describe(pathOf(c.method)) == nil {
 		return
@@ -229,8 +236,9 @@ func (p pair) checkVaultRow(r row) {
 	r.prepare(full.a, full.b, p[1].a)
 	before := full.stateOutsideA()
 
-	// Replace each name in turn, and then all of them. Since b sends the same row afterward, its
-	// objects are in the state in which the request is valid for them.
+	// Replace the names in the request with team b's, first one at a time and then all together.
+	// Team b sends the same request only afterward, so its objects are still in a state in which
+	// the request could succeed.
 	n := foreignNames(r.request)
 	all, variants := uint(1)<<n-1, []uint(nil)
 	for i := 0; i < n && n > 1; i++ {
@@ -307,7 +315,8 @@ func (l *lab) checkClusterRow(r row) {
 	settleAfter(r)
 }
 
-// checkAuditor checks the column row.auditor, and that an Auditor gets no value.
+// checkAuditor sends request r as an Auditor. It checks that the request succeeds exactly if
+// r.auditor is true, and that the response contains no secret value.
 func (l *lab) checkAuditor(r row) *response {
 	t, c := l.a, call{who: auditor, method: r.method, request: r.request}
 	got := t.try(auditor, r.method, r.request)
@@ -326,7 +335,8 @@ func (l *lab) checkAuditor(r row) *response {
 
 var sealedField = regexp.MustCompile(`"(sealed\w*|responseKey)": ?["{]`)
 
-// stateOutsideA returns the stored objects of the cluster and of team b, by key.
+// stateOutsideA returns the stored objects that team a must not change, by key: the cluster-wide
+// objects and those of team b.
 func (l *lab) stateOutsideA() map[string]string {
 	state := map[string]string{}
 	err := l.Nodes[0].Store().Replicated(func(key, value []byte) error {

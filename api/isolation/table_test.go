@@ -12,20 +12,23 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// row is a valid request to an RPC or an HTTP route. The table that has the row declares its scope.
-// The rows are sent in order, so a row can use what earlier rows have created.
+// row is a valid request to an RPC or an HTTP route. Rows are grouped into tables by the scope of
+// the method, such as vaultRows and clusterRows. The rows are sent in order, so a row can use
+// objects that earlier rows have created.
 type row struct {
 	method string // SERVICE/METHOD in the package hizo.v1, or a URL path
-	// request is a message in the protobuf text format, or the query of an HTTP route. Variables in
-	// lower case, such as $v for the vault, are a team's names, IDs and cursors; the tests replace them
-	// with another team's. Variables in upper case are credentials and other constants.
+	// request is a message in the protobuf text format, or the query of an HTTP route. Lowercase
+	// variables, such as $v for the vault, stand for a team's names, IDs and cursors. The tests
+	// also substitute another team's values for them. Uppercase variables stand for credentials and
+	// other constants.
 	request string
 	by      role   // who is entitled; by default the team's lead, or the admin in clusterRows
 	auditor bool   // the request succeeds for a user who is only an Auditor
 	keep    string // VARIABLE=FIELD pairs: sets variables to fields of the response
 	before  func(*team)
-	// fails is the reason with which the request fails after its authorization. It is only for requests
-	// that need more nodes, a TPM, a key holder or a wrong clock.
+	// fails is the expected error reason for a request that is authorized but cannot succeed in
+	// this test. Set it only if success would need more nodes, a TPM, a key holder or a wrong
+	// clock.
 	fails string
 }
 
@@ -220,7 +223,8 @@ var selfRows = []row{
 	{method: "AuthService/Logout", by: writer, auditor: true},
 }
 
-// loginRows are public. They turn a credential of one vault into a token or into values.
+// loginRows are requests that need no token. Each exchanges a credential that belongs to one vault
+// for a token or for secret values.
 var loginRows = []row{
 	{method: "AuthService/LoginToken", request: `token:"$JWT" workload:"$v/job" client_key:"$ClientKey"`, by: anonymous},
 	{method: "AuthService/LoginToken", request: `token:"$JWT" workload:"$v" client_key:"$ClientKey"`, by: anonymous},
@@ -325,7 +329,8 @@ var clusterRows = []row{
 
 const otherFingerprint = "0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef"
 
-// publicRows need no role. They name nothing in a vault, and a team's token changes nothing about them.
+// publicRows are requests that need no role. They refer to nothing in a vault, and behave the same
+// with or without a team's token.
 var publicRows = []row{
 	{method: "/openapi.json"},
 	{method: "/grpc.health.v1.Health/Check"},
@@ -351,7 +356,8 @@ var publicRows = []row{
 	{method: "ClusterService/Unseal", request: `share:"$Share1"`},
 }
 
-// lastClusterRows are like clusterRows, but undo what publicRows need.
+// lastClusterRows are like clusterRows, but must be sent after publicRows, because they remove
+// state that publicRows need.
 var lastClusterRows = []row{
 	{method: "PasskeyService/RevokePasskey", request: `user:"guest" id:"$Passkey"`},
 	{method: "SSOService/Unbind", request: `user:"guest"`},

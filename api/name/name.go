@@ -80,9 +80,9 @@ func Policy(s string) (string, error) { return label("policy name", s, MaxPolicy
 // Lease checks the name of a lease role, without its vault.
 func Lease(s string) (string, error) { return label("lease role", s, MaxLease, "") }
 
-// label validates a short ASCII name. The name must begin and end with a–z or 0–9. In between, it
-// may also contain punctuation: '-', '_', '.' and the characters in the `extra` argument. Two
-// punctuation characters in a row are not allowed.
+// label validates a short ASCII name, such as a vault name. The name must begin and end with a–z or
+// 0–9. In between, it may also contain punctuation: '-', '_', '.' and the characters in `extra`.
+// Two punctuation characters in a row are not allowed.
 func label(what, s string, most int, extra string) (string, error) {
 	reject := func(format string, args ...any) (string, error) {
 		return "", &Error{What: what, Input: s, Reason: fmt.Sprintf(format, args...)}
@@ -143,7 +143,7 @@ func isAlnum(c byte) bool {
 	return 'a' <= c && c <= 'z' || 'A' <= c && c <= 'Z' || '0' <= c && c <= '9'
 }
 
-// Issuer checks the name of an issuer of workload identities.
+// Issuer checks the name of an issuer of workload identities, such as JWTs or SPIFFE certificates.
 func Issuer(s string) (string, error) { return label("issuer name", s, MaxPolicy, "") }
 
 // Binding checks the name of a binding, VAULT/NAME. A binding maps the claims of a JWT to a

@@ -102,9 +102,9 @@ func pathRune(r rune, first bool) string {
 	return fmt.Sprintf("has a character that is neither letter nor digit (%U)", r)
 }
 
-// lookalikes are the Unicode scripts whose letters can be confused with each other. A path may use
-// only one of these scripts. This rule does not prevent an all-Latin path and an all-Cyrillic path
-// from looking the same.
+// lookalikes are the Unicode scripts whose letters can be confused with each other. A single path
+// must not mix these scripts. Two separate paths, such as one all in Latin and one all in Cyrillic,
+// can still look the same.
 var lookalikes = []struct {
 	name  string
 	table *unicode.RangeTable

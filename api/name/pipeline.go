@@ -56,9 +56,9 @@ func Variable(s string) (string, error) {
 	return s, nil
 }
 
-// ReservedVariable reports whether an environment variable could be used to take over a job. These
-// variables select the code that runs or the files that it reads, or they configure Hizo itself. A
-// pipeline may set them only if that is explicitly allowed.
+// ReservedVariable reports whether setting the environment variable s could let an attacker take
+// over a job. Such variables control which code the job runs or which files it reads, or they
+// configure Hizo itself. A pipeline may set them only if that is explicitly allowed.
 func ReservedVariable(s string) bool {
 	switch s {
 	case "PATH", "HOME", "SHELL", "IFS", "ENV", "BASH_ENV", "PROMPT_COMMAND", "GCONV_PATH",

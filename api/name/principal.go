@@ -32,8 +32,8 @@ func (p Principal) Vault() string {
 	return VaultOf(p.Name)
 }
 
-// ParseGrantee parses the recipient of a role or of a permission to run a pipeline. In addition to
-// the forms of ParsePrincipal, it accepts group/NAME, and NAME for a user.
+// ParseGrantee parses the recipient of a role or of a permission to run a pipeline. It accepts
+// everything that ParsePrincipal accepts, plus "group/NAME". A bare "NAME" means a user.
 func ParseGrantee(s string) (Principal, error) {
 	if group, ok := strings.CutPrefix(s, "group/"); ok {
 		_, err := Group(group)

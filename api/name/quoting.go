@@ -69,8 +69,8 @@ func within(quote byte, inner Quoting) Quoting {
 
 const hexDigits = "0123456789ABCDEF"
 
-// percent returns a Quoting that percent-encodes all bytes except the unreserved characters and the
-// given ones (RFC 3986, sections 2.1 and 2.3).
+// percent returns a Quoting that percent-encodes all bytes except the unreserved characters of RFC
+// 3986 (sections 2.1 and 2.3) and the characters in `keep`.
 func percent(keep string) Quoting {
 	return func(out, value []byte) ([]byte, error) {
 		for _, b := range value {
@@ -110,7 +110,8 @@ func libpqWord(out, value []byte) ([]byte, error) {
 	return backslashed(out, value, "'\\ \t\n\v\f\r"), nil
 }
 
-// pgpass writes a field of a .pgpass file (PostgreSQL manual, "The Password File").
+// pgpass escapes a value for use as a field of a .pgpass file (PostgreSQL manual, "The Password
+// File").
 func pgpass(out, value []byte) ([]byte, error) {
 	if bytes.ContainsAny(value, "\r\n\x00") {
 		return nil, errors.New("the value has a line break or a NUL byte, which a .pgpass file can't hold")

@@ -79,8 +79,8 @@ func IsAllFields(s string) bool {
 	return ref.Field == AllFields
 }
 
-// ParseGrant parses a reference that a pipeline declares. Unlike ParseReference, it accepts the
-// wildcard field "*".
+// ParseGrant parses a secret reference in a pipeline's definition, which grants the pipeline access
+// to the secret. Unlike ParseReference, it accepts the wildcard field "*".
 func ParseGrant(s string) (Reference, error) {
 	reject := func(reason string) (Reference, error) {
 		return Reference{}, &Error{What: "reference", Input: s, Reason: reason}
@@ -157,8 +157,7 @@ const (
 
 func (r LeaseReference) String() string { return LeaseScheme + r.LeaseRole.String() + "#" + r.Field }
 
-// IsLeaseReference reports whether a text begins like a reference to a lease. The text may still be
-// invalid.
+// IsLeaseReference reports whether s starts with LeaseScheme. It does not validate the rest of s.
 func IsLeaseReference(s string) bool { return strings.HasPrefix(s, LeaseScheme) }
 
 // ParseLeaseReference parses hizo-lease://VAULT/ROLE#username or #password.

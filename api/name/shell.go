@@ -7,8 +7,9 @@ import (
 
 var plainWord = regexp.MustCompile(`^[\w@/.-]+$`)
 
-// ShellWord quotes a principal for a command that the reader will paste into a shell. A group's
-// name can contain any printable character, and any team's lead can choose it.
+// ShellWord quotes a principal name for use in a shell command that a user will copy and paste.
+// Quoting prevents shell injection: a group name can contain any printable character, and any team
+// lead can choose it.
 func ShellWord(s string) string {
 	if plainWord.MatchString(s) {
 		return s

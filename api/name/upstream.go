@@ -33,8 +33,8 @@ func ParseUpstream(s string) (Upstream, error) {
 	return Upstream{Vault: vault, Name: upstream}, nil
 }
 
-// The fields of a reference to an upstream. They describe the local listener of the credential
-// proxy, never the upstream server or its credential.
+// The fields that a hizo-connect:// reference can select. They describe the local listener of the
+// credential proxy, never the upstream server or its credential.
 const (
 	ConnectURL       = "url" // URL of the loopback port, which includes the pass
 	ConnectHost      = "host"
@@ -44,7 +44,8 @@ const (
 	ConnectSocketURL = "socket_url" // PostgreSQL only: URL of the Unix socket
 	ConnectJDBC      = "jdbc"       // PostgreSQL only: URL for pgjdbc
 	ConnectBasicURL  = "basic_url"  // HTTP only: URL with the pass as its password
-	// ConnectDriverPrefix and a driver's name select a PostgreSQL URL for SQLAlchemy.
+	// ConnectDriverPrefix, followed by a driver name, forms a field that selects a PostgreSQL URL
+	// in SQLAlchemy's format.
 	ConnectDriverPrefix = "postgresql+"
 )
 
@@ -68,12 +69,12 @@ func (r ConnectReference) String() string {
 	return strings.TrimSuffix(text, "#"+ConnectURL)
 }
 
-// IsConnectReference reports whether a text begins like a reference to an upstream. The text may
-// still be invalid.
+// IsConnectReference reports whether s starts with ConnectScheme. It does not validate the rest of
+// s.
 func IsConnectReference(s string) bool { return strings.HasPrefix(s, ConnectScheme) }
 
 // ParseConnectReference parses hizo-connect://VAULT/NAME[#FIELD[:PORT]]. The default field is
-// ConnectURL. The fields of the Unix socket take no port.
+// ConnectURL. PORT is not allowed with a field that refers to the proxy's Unix socket.
 func ParseConnectReference(s string) (ConnectReference, error) {
 	rest, ok := strings.CutPrefix(s, ConnectScheme)
 	where, field, named := strings.Cut(rest, "#")

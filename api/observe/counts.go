@@ -66,8 +66,9 @@ func countRotations(list []fsm.Rotation, now int64) (states map[string]int, wors
 			states["paused"]++
 		case due:
 			states["due"]++
-			// Measure the delay from NextRun. If a rotation may only run in a time window, NextRun
-			// is the start of that window, so waiting for the window is not a delay.
+			// Measure the delay from NextRun. If a rotation is restricted to a time window, NextRun
+			// is the start of that window. Time spent waiting for the window is therefore not
+			// included in the delay.
 			if r.NextRun > 0 && r.NextRun <= now {
 				late = time.Duration(now-r.NextRun) * time.Millisecond
 			}
@@ -76,8 +77,8 @@ func countRotations(list []fsm.Rotation, now int64) (states map[string]int, wors
 		}
 		if r.Tries > 0 {
 			states["failing"]++
-			// A running rotation counts as late only if one of its steps is failing. Waiting for
-			// the grace period to end does not count.
+			// A running rotation is late only if one of its steps is failing. A rotation that is
+			// just waiting for its grace period to end is not late.
 			if running {
 				late = max(late, time.Duration(now-r.Attempt.Since)*time.Millisecond)
 			}

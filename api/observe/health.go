@@ -81,8 +81,9 @@ func evaluateReadiness(st cluster.Status, late, silent time.Duration) Readiness 
 			"the leader %s has not reported its applied index for %s: this node may be partitioned from it",
 			st.Leader.ID, silent.Round(time.Second))
 	}
-	// A node with little space leads only if no voter has more. It stays ready, so that
-	// administrators can reach it through a load balancer to free space.
+	// Low disk space makes a follower unready, but not the leader. Such a node is the leader only
+	// if no other voter has more space, and administrators must still be able to reach it through a
+	// load balancer to free space. A full disk makes any node unready.
 	if d := st.Disk; d.Low && !st.IsLeader || d.Full {
 		addReason(DiskFull, "%s", d.Describe())
 	}

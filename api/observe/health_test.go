@@ -22,7 +22,7 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// listen starts the listener of a node that is not open yet.
+// listen starts a monitoring server that has no node attached yet.
 func listen(t *testing.T, id string) *observe.Server {
 	t.Helper()
 	s, err := observe.Listen(observe.Config{Listen: "127.0.0.1:0", Node: id})
@@ -151,7 +151,8 @@ func TestOnlyReadsAndOnlyItsPaths(t *testing.T) {
 	}
 }
 
-// A stalled node fails every probe, although its other methods block.
+// A stalled node fails both /healthz and /readyz. The probes must not call the node's other
+// methods, which would block.
 func TestStalledNodeFailsEveryProbe(t *testing.T) {
 	s := listen(t, "n1")
 	s.Attach(stalled{}, nil)
@@ -172,7 +173,8 @@ func TestStalledNodeFailsEveryProbe(t *testing.T) {
 	}
 }
 
-// stalled is a stalled node. Its methods that read the state panic, because they could block.
+// stalled is a fake node that reports that it is stalled. Its methods that read the state panic,
+// because on a real stalled node they could block.
 type stalled struct{ *cluster.Node }
 
 func (stalled) Stalled() error { return errors.New("stuck") }

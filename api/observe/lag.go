@@ -63,8 +63,8 @@ func (l *lagTracker) poll(ctx context.Context, node progress) {
 	l.record(begin, index, node.Applied())
 }
 
-// recordFailure records a failed poll of the leader. Only a failure of the very first poll matters:
-// it sets the time since which the leader counts as unresponsive.
+// recordFailure records a failed poll of the leader. If this was the very first poll, the leader is
+// considered unresponsive since `at`. Later failures change nothing.
 func (l *lagTracker) recordFailure(at time.Time) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

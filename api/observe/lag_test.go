@@ -41,7 +41,7 @@ func TestLag(t *testing.T) {
 	expect(300+4+many, 0, 0)
 }
 
-// unanswered is a node whose polls of the leader fail with the given error.
+// unanswered is a fake node whose polls of the leader always fail with the embedded error.
 type unanswered struct{ error }
 
 func (u unanswered) LeaderPosition(context.Context) (uint64, error) { return 0, u.error }

@@ -221,7 +221,8 @@ func TestMetricsWithoutANode(t *testing.T) {
 	}
 }
 
-// Two metrics report the number of SecurityEngineers, and the last break-glass enrollment.
+// One metric reports the number of SecurityEngineers. Another reports the last break-glass
+// (emergency) enrollment.
 func TestMetricsOfSecurityEngineers(t *testing.T) {
 	c := apitest.StartAny(t, apitest.Options{})
 	n := c.Leader()

@@ -95,8 +95,8 @@ var (
 	grouped = regexp.MustCompile(`\bby \(([^)]*)\)`)
 )
 
-// rulesHold checks that every metric name, label and label value in the alert rules and the
-// dashboard is actually served.
+// rulesHold checks that the alert rules and the dashboard use only metric names, labels and label
+// values that /metrics actually serves.
 func rulesHold(t *testing.T, served map[string]*dto.MetricFamily) {
 	t.Helper()
 	isHistogram := func(name string) bool { return served[name].GetType() == dto.MetricType_HISTOGRAM }

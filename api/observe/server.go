@@ -118,8 +118,8 @@ func Listen(cfg Config) (*Server, error) {
 // Addr returns the address of the listener.
 func (s *Server) Addr() string { return s.addr.String() }
 
-// Attach starts observing a node that has finished starting. Call it once. The given metrics, which
-// may be nil, are added to /metrics until Stopping is called.
+// Attach starts observing a node that has finished starting. Call it once. If `metrics` is not nil,
+// /metrics includes its metrics until Stopping is called.
 func (s *Server) Attach(node Node, metrics prometheus.Gatherer) {
 	a := &attached{node, metrics}
 	s.node.Store(a)

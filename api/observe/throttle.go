@@ -8,9 +8,11 @@ import (
 	"github.com/hizo/hizo/transport/limit"
 )
 
-// throttle charges each request to the CPU budget of the client's network. Requests over budget
-// wait in a shared queue, which may use 5% of a CPU core. They are never rejected. Otherwise an
-// attacker on the liveness probe's network could make the probe fail and get the node restarted.
+// throttle charges the CPU cost of each request to the budget of the client's network. Requests
+// over budget wait in a shared queue, which may use 5% of a CPU core.
+//
+// They are delayed rather than rejected. With rejections, an attacker on the same network as the
+// liveness probe could exhaust the budget, make the probe fail and get the node restarted.
 func throttle(budget *limit.Budget, cost time.Duration, next http.Handler) http.Handler {
 	turns := time.Tick(20 * cost)
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

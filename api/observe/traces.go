@@ -62,7 +62,7 @@ const (
 	spansWithin  = 10 * time.Second
 )
 
-// NewTraces starts to send spans. It does not wait for the collector.
+// NewTraces starts exporting spans. It does not wait for a connection to the collector.
 func NewTraces(ctx context.Context, cfg TracesConfig) (*Traces, error) {
 	route := outbound.HTTPS
 	if cfg.Plaintext {
@@ -70,9 +70,11 @@ func NewTraces(ctx context.Context, cfg TracesConfig) (*Traces, error) {
 	}
 	dial := func(ctx context.Context, address string) (net.Conn, error) { return outbound.Dial(ctx, route, address) }
 	options := []otlptracegrpc.Option{
-		// With passthrough, gRPC does not resolve the name, which a proxy must get.
+		// The passthrough scheme stops gRPC from resolving the host name. If the connection goes
+		// through a proxy, the proxy must receive the name, not an IP address.
 		otlptracegrpc.WithEndpoint("passthrough:///" + cfg.Endpoint), otlptracegrpc.WithTimeout(spansWithin),
-		// The exporter sends one batch at a time, and the collector's response is only a status.
+		// Small receive limits are enough: the exporter sends one batch at a time, and the
+		// collector responds with only a status.
 		otlptracegrpc.WithDialOption(grpc.WithMaxHeaderListSize(16<<10), grpc.WithContextDialer(dial),
 			grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(64<<10))),
 		otlptracegrpc.WithRetry(otlptracegrpc.RetryConfig{

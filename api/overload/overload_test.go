@@ -12,8 +12,9 @@ import (
 	"github.com/hizo/hizo/api/overload"
 )
 
-// node models a server with one CPU, which serves 500 calls per second in order of arrival. A
-// rejection costs a quarter of a call, and does not wait for the calls before it.
+// node models a server with one CPU, which serves 500 calls per second in order of arrival.
+// Rejecting a call takes a quarter of the CPU time of serving one. Rejections do not queue behind
+// earlier calls.
 type node struct {
 	shedder *overload.Shedder
 	mu      sync.Mutex
@@ -22,7 +23,7 @@ type node struct {
 
 const callCost = 2 * time.Millisecond
 
-// work adds work for the CPU, and returns how long it will take to be done.
+// work queues a task that needs `cost` of CPU time, and returns the time until that task finishes.
 func (n *node) work(cost time.Duration) time.Duration {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -41,8 +42,8 @@ func (n *node) serve(principal string) (rejected bool) {
 	return false
 }
 
-// offer starts calls at a fixed rate per second, each with a deadline of two seconds. It returns
-// the rate of the calls that met their deadline.
+// offer starts `rate` calls per second, each with a deadline of two seconds. It returns how many
+// calls per second met their deadline.
 func (n *node) offer(clients []*overload.Window, rate int, duration time.Duration) int {
 	var good atomic.Int64
 	var calls sync.WaitGroup
@@ -95,7 +96,8 @@ func TestBusyPrincipalDoesNotLockOutOthers(t *testing.T) {
 	}
 }
 
-// A call that gives up just when it gets a slot must not keep the slot.
+// If a call's context ends at the moment when the Window admits the call, the call's slot in the
+// Window must not leak.
 func TestWindowLosesNoSlot(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := overload.NewWindow()

@@ -15,8 +15,9 @@ import (
 	"github.com/hizo/hizo/transport/limit"
 )
 
-// IsLongPoll reports whether a unary method may block until something changes. The duration of such
-// a call says nothing about the node's load, so neither a Shedder nor a Window should count it.
+// IsLongPoll reports whether a unary method may block until something changes. The duration of a
+// long poll says nothing about the node's load, so long polls should bypass both Shedder and
+// Window.
 func IsLongPoll(method string) bool {
 	return method == hizov1.UpstreamService_AwaitUpstream_FullMethodName ||
 		method == hizov1.RotationService_Get_FullMethodName
@@ -32,7 +33,8 @@ const (
 	// reservedCalls is how many concurrent calls each principal may make even if the limit is
 	// reached. One busy principal therefore cannot lock out the others.
 	reservedCalls = 4
-	// pacedCalls is the number of running calls from which further calls take turns.
+	// pacedCalls is a threshold. Once this many calls are running, each new call must first wait in
+	// the Shedder's pacer.
 	pacedCalls = 64
 )
 
@@ -58,8 +60,8 @@ func NewShedder() *Shedder {
 }
 
 // Admit reports whether the node should serve a call. If so, the caller must call `done` when the
-// call has finished. While many calls are running, Admit makes them take turns, so that they cannot
-// delay Raft's heartbeats.
+// call has finished. While many calls are running, Admit paces the start of new calls, so that
+// serving them cannot delay Raft's heartbeats.
 func (s *Shedder) Admit(ctx context.Context, principal string) (done func(), ok bool) {
 	s.mu.Lock()
 	reserved, running := s.principals[principal] < reservedCalls, s.running
@@ -73,7 +75,8 @@ func (s *Shedder) Admit(ctx context.Context, principal string) (done func(), ok 
 	s.mu.Unlock()
 	began := time.Now()
 	if running >= pacedCalls && !reserved {
-		// A call that has waited long would probably time out while it is served.
+		// Reject a call that has waited too long in the pacer, because it would probably time out
+		// while being served.
 		if s.pacer.Wait(); ctx.Err() != nil || time.Since(began) > 2*slowCall {
 			s.finish(principal, began)
 			return nil, false
@@ -102,8 +105,8 @@ func (s *Shedder) finish(principal string, began time.Time) {
 	}
 	switch {
 	case s.slow > s.fast:
-		// Allow as many calls as the node can finish before they count as slow. That estimate is
-		// noisy, so lower the limit by at most a quarter at a time.
+		// Estimate how many calls the node can finish within slowCall, and use that as the limit.
+		// The estimate is noisy, so lower the limit by at most a quarter at a time.
 		estimate := (s.slow + s.fast) * int(slowCall.Milliseconds()) / int(elapsed.Milliseconds())
 		s.limit = max(minCalls, min(s.limit, max(estimate, min(s.limit, s.running)*3/4)))
 	case now.Sub(s.rejected) > quietPeriod:

@@ -9,21 +9,27 @@ import (
 )
 
 const (
-	// initialWindow keeps many clients that begin together from flooding a node before it can react.
+	// initialWindow is a new client's limit on concurrent calls. It is small, so that many clients
+	// that start at once cannot flood a node before the node begins to shed load.
 	initialWindow = 8
 	// maxWindow is the number of concurrent calls that a node allows on one connection.
 	maxWindow = 128
-	// successesPerSlot is how many calls must succeed for the window to grow by one.
+	// successesPerSlot is how many calls must succeed, after slow start, for the limit on
+	// concurrent calls to grow by one.
 	successesPerSlot = 16
-	// rejectionPause is the average time for which a client sends nothing if its only slot is rejected.
+	// rejectionPause is the average time for which a client stops sending when a call is rejected
+	// and its limit is already down to one concurrent call.
 	rejectionPause = 500 * time.Millisecond
 )
 
-// Window limits the concurrent calls of a client. While calls are waiting for a slot, the limit grows:
-// quickly at first (slow start), and slowly once a node has rejected a call as overloaded. Each such
-// rejection lowers it by one, so the limits of all clients add up to what the node admits. Of the
-// waiting calls, the newest goes first, because it has the most time left before its deadline.
-// A Window is safe for concurrent use.
+// Window limits the concurrent calls of a client, like a TCP congestion window. Each running call
+// occupies one slot. A Window is safe for concurrent use.
+//
+// The limit grows while calls are waiting for a slot. It grows quickly at first (slow start), and
+// slowly after a node has rejected a call because of overload. Each overload rejection lowers the
+// limit by one, so the limits of all clients add up to what the node admits.
+//
+// The newest waiting call runs first, because it has the most time left before its deadline.
 type Window struct {
 	mu         sync.Mutex
 	size, used int
@@ -35,8 +41,8 @@ type Window struct {
 // NewWindow returns a Window in slow start.
 func NewWindow() *Window { return &Window{size: initialWindow} }
 
-// Acquire waits for a slot, or returns the error of ctx. After a nil error, the caller must call
-// Release.
+// Acquire blocks until the Window has room for another call. If ctx is done first, it returns ctx's
+// error. If Acquire returns nil, the caller must call Release.
 func (w *Window) Acquire(ctx context.Context) error {
 	w.mu.Lock()
 	if w.used < w.size {
@@ -63,7 +69,8 @@ func (w *Window) Acquire(ctx context.Context) error {
 	return ctx.Err()
 }
 
-// Release ends a call. The argument says whether a node has rejected the call as overloaded.
+// Release ends a call that Acquire admitted. `rejected` reports whether a node rejected the call
+// because of overload.
 func (w *Window) Release(rejected bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -86,7 +93,8 @@ func (w *Window) Release(rejected bool) {
 	})
 }
 
-// free returns a slot, and hands the available slots to waiting calls. The caller holds w.mu.
+// free releases one slot, and then gives all unused slots to waiting calls, newest first. The
+// caller must hold w.mu.
 func (w *Window) free() {
 	for w.used--; w.used < w.size && w.waiting.Len() > 0; w.used++ {
 		close(w.waiting.Remove(w.waiting.Back()).(chan struct{}))

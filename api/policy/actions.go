@@ -24,9 +24,11 @@ const (
 // policies apply to these actions. If no policy mentions Watch or Consume, these two actions are
 // allowed whenever Inject is.
 const (
-	// resource: a Secret or a Vault; for a watch on the caller's pipeline, the caller's identity
+	// The resource of Watch is a Secret or a Vault. When callers watch their own pipeline, the
+	// resource is the caller's identity.
 	Watch Action = "watch"
-	// resource: a Secret; for unregistering a consumer, the caller's identity
+	// The resource of Consume is a Secret. When a consumer unregisters, the resource is the
+	// caller's identity.
 	Consume      Action = "consume"
 	ConsumerList Action = "consumer.list" // resource: a Vault
 )
@@ -133,12 +135,15 @@ const (
 const (
 	Lease        Action = "lease"          // obtain and renew a lease; resource: the LeaseRole
 	LeaseRolePut Action = "lease.role.put" // resource: the LeaseRole
-	// resource: the System to list all roles, or a LeaseRole to show that role
+	// The resource of LeaseRoleList is the System when listing all roles, or a LeaseRole when
+	// showing one role.
 	LeaseRoleList   Action = "lease.role.list"
 	LeaseRoleDelete Action = "lease.role.delete"
-	// resource: the System, a Vault or the lease's owner; anyone can list their own leases
+	// The resource of LeaseList is the System, a Vault or the lease's owner. Anyone can list their
+	// own leases.
 	LeaseList Action = "lease.list"
-	// resource: the System, a Vault or the lease's owner; anyone can revoke their own leases
+	// The resource of LeaseRevoke is the System, a Vault or the lease's owner. Anyone can revoke
+	// their own leases.
 	LeaseRevoke      Action = "lease.revoke"
 	LeaseFailedList  Action = "lease.failed.list"
 	LeaseFailedRetry Action = "lease.failed.retry"
@@ -179,8 +184,8 @@ const (
 // been published. Its resource is the System.
 const IDTokenPublish Action = "id-token.publish"
 
-// AuditReleases is the action of querying the audit log for who received which value. Its resource
-// is the System.
+// AuditReleases is the action of querying the audit log to find out who received which secret
+// value. Its resource is the System.
 const AuditReleases Action = "audit.releases"
 
 // Actions on audit sinks and audit retention. Their resource is the System.
@@ -198,8 +203,9 @@ const (
 // Actions returns every action.
 func Actions() []Action { return slices.Concat(vaultActions, clusterActions) }
 
-// vaultActions are the actions for which the roles in the resource's vault count, in addition to
-// the cluster-wide roles. A user is in no vault, so only the latter count for actions on a user.
+// vaultActions are the actions that are authorized with both the caller's cluster-wide roles and
+// the caller's roles in the resource's vault. If the resource is a user, only cluster-wide roles
+// apply, because a user belongs to no vault.
 var vaultActions = append(secretActions(),
 	VaultList, ShareAdd, ShareRemove, ShareList, RoleGrant, RoleRevoke, RoleList,
 	WorkloadCreate, WorkloadList, WorkloadSecretID, CertificateIssue, TokenRevoke, UserDisable,
@@ -211,7 +217,8 @@ var vaultActions = append(secretActions(),
 	UpstreamPut, UpstreamCheck, UpstreamList, UpstreamDelete, PolicyExplain, AuditReleases,
 )
 
-// clusterActions are the actions for which only cluster-wide roles count, whatever the resource.
+// clusterActions are the actions that are authorized with the caller's cluster-wide roles only.
+// Roles in a vault are ignored, even if the resource is in that vault.
 var clusterActions = []Action{
 	Status, Search, WhoAmI, TokenRenew, VaultCreate, VaultDelegate, VaultRotateKey,
 	UserCreate, UserList, PasswordSet, LinkCreate, PasskeyEnroll, PasskeyList, PasskeyRevoke,

@@ -38,7 +38,8 @@ const (
 // with the names of custom policies, which can't contain a slash.
 const ShippedPrefix = "shipped/"
 
-// VaultBoundary is the ID of the shipped policy that forbids a Request.Foreign.
+// VaultBoundary is the ID of the built-in policy that denies access to a resource in another vault
+// if that vault has not shared it. See Request.Foreign.
 const VaultBoundary = ShippedPrefix + "only-shares-cross-vaults"
 
 var (
@@ -77,9 +78,9 @@ type rule struct {
 	readsTime   bool // the rule reads the time, or the context as a whole
 	readsFields bool // the rule reads entity attributes
 
-	// bounds returns two variants of the rule that ignore the request context. `narrow` matches
-	// only if the rule would match in every context. `wide` matches if the rule might match in some
-	// context.
+	// bounds returns two variants of the rule that do not depend on the request context. `narrow`
+	// matches only if the original rule would match in every context. `wide` matches if the
+	// original rule might match in some context.
 	bounds func() (narrow, wide *rule)
 }
 
@@ -189,7 +190,8 @@ func newRule(id string, p *cedar.Policy) *rule {
 	return r
 }
 
-// note records in r which parts of a request the expression reads.
+// note records in r which parts of a request (context, time, entity attributes) the expression
+// reads.
 func (r *rule) note(expression ast.IsNode) {
 	ast.Inspect(ast.NewNode(expression), func(n ast.IsNode) bool {
 		switch n := n.(type) {
@@ -206,8 +208,8 @@ func (r *rule) note(expression ast.IsNode) {
 	})
 }
 
-// noteField records that the rule reads a field of the expression in the `of` argument. It reports
-// whether the caller must inspect that expression too.
+// noteField records that the rule reads a field access of the form `of.field`. It reports whether
+// the caller must also inspect the expression `of`.
 func (r *rule) noteField(of ast.IsNode, field string) bool {
 	if v, ok := of.(ast.NodeTypeVariable); !ok || v.Name != "context" {
 		r.readsFields = true

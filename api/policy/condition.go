@@ -71,9 +71,11 @@ func ParseCondition(text string) (*Condition, error) {
 	return c, nil
 }
 
-// hasOperator matches Cedar's operator "has". A condition has no use for it, and cedar-go (v1.9.4)
-// can run out of memory compiling it. Any team's lead can write a condition, so the check does not
-// rely on a tokenizer that agrees with Cedar's, and also matches inside strings.
+// hasOperator matches Cedar's "has" operator, which conditions must not use. They do not need it,
+// and cedar-go (v1.9.4) can run out of memory compiling it.
+//
+// The pattern deliberately also matches inside string literals. Conditions are untrusted input from
+// team leads, so the check must not depend on tokenizing the text exactly as Cedar does.
 var hasOperator = regexp.MustCompile(`(^|[^A-Za-z_])has(\s|/[/*])`)
 
 func parseCondition(text string) (c *Condition, problem string, err error) {
@@ -144,8 +146,8 @@ func depth(n ast.IsNode) (deepest int) {
 	return deepest + 1
 }
 
-// ownLines makes the line numbers in a *TextError relative to the condition, instead of the policy
-// that wraps it.
+// ownLines adjusts the line numbers in a *TextError so that they refer to the condition's text, not
+// to the policy that wraps the condition.
 func ownLines(err error) error {
 	if e, ok := errors.AsType[*TextError](err); ok {
 		for i := range e.Problems {
@@ -158,12 +160,12 @@ func ownLines(err error) error {
 // Claims returns the names of the claims that the condition reads.
 func (c *Condition) Claims() []string { return c.claims }
 
-// Demands reports whether the condition requires some claim to have a particular value. Merely
-// mentioning a claim, or requiring it to differ from a value, does not count.
+// Demands reports whether the condition requires some claim to have a particular value. It is not
+// enough that the condition mentions a claim, or requires it to differ from a value.
 //
-// The `says` callback decides whether a comparison counts. It receives the claim's name and the
-// text that the claim is compared with. For `like`, that text is the Cedar pattern. For ==, it is
-// the value followed by a newline.
+// Demands considers only the comparisons for which `says` returns true. `says` receives the claim's
+// name and the text that the claim is compared with. For `like`, that text is the Cedar pattern.
+// For ==, it is the value followed by a newline.
 func (c *Condition) Demands(says func(claim, text string) bool) bool {
 	return demands((*ast.Policy)(c.policy.AST()).Conditions[0].Body, says)
 }

@@ -57,7 +57,7 @@ var bare = sync.OnceValue(func() *Set {
 })
 
 // NeedsNoPermission reports whether the built-in policies would allow a request even if the
-// principal had no roles and ran no pipeline.
+// principal had no roles and no access through a pipeline.
 func NeedsNoPermission(r Request) bool {
 	r.Roles, r.Granted = nil, false
 	return bare().Decide(r).Allowed
@@ -89,8 +89,8 @@ type evaluation struct {
 	request   Request
 	principal types.EntityUID
 	roles     []string
-	// fields is true if some policy reads entity attributes. The attributes are expensive, so they
-	// are built only then.
+	// fields is true if some policy reads entity attributes. Building the attributes is expensive,
+	// so it is skipped when fields is false.
 	fields bool
 
 	actor  *types.Entity // principal entity, built on first use
@@ -202,8 +202,8 @@ func (w *evaluation) authorize(rules ruleList, facts, fields bool) Decision {
 	return d
 }
 
-// Get implements the entity store of Cedar. Cedar asks for the same two entities for each policy,
-// so they are built once.
+// Get implements Cedar's entity store. Cedar asks for the principal and the resource again for
+// every policy, so Get builds each of them once and caches it.
 func (w *evaluation) Get(uid types.EntityUID) (types.Entity, bool) {
 	switch {
 	case uid == w.principal:

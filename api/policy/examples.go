@@ -37,8 +37,9 @@ func (s *Set) AllowsSomeSecret(r Request, vault string) bool {
 	return false
 }
 
-// examples returns sample paths in a vault that the rule may match. They are the secrets and string
-// literals in the rule, one match for each `like` pattern, and one arbitrary path.
+// examples returns sample paths in a vault that the rule may match. The list has each secret and
+// string literal that the rule mentions, one matching path for each `like` pattern, and one
+// arbitrary path.
 func (r *rule) examples(vault string) []string {
 	const anyName = "any-secret"
 	paths := []string{anyName}

@@ -82,7 +82,8 @@ func (w *evaluation) verdict(r *rule) Verdict {
 	return v
 }
 
-// inScope evaluates a statement without its conditions.
+// inScope reports whether the rule's scope matches the request. It ignores the rule's when and
+// unless conditions.
 func (w *evaluation) inScope(r *rule) bool {
 	bare := *r.tree
 	bare.Conditions = nil
@@ -119,8 +120,8 @@ func (s *Set) missing(r Request, e Explanation) []string {
 	}
 	for _, v := range e.Verdicts {
 		switch {
-		// Skip forbid rules, and built-in permits whose condition does not hold. Other messages
-		// cover them.
+		// Add no message for a forbid rule, or for a built-in permit rule whose condition is false.
+		// Other messages already explain these cases.
 		case v.Forbid, strings.HasPrefix(v.ID, ShippedPrefix) && v.Result == ConditionNot:
 		case v.Result == ConditionNot:
 			out = append(out, fmt.Sprintf("permit %s is about this, but its condition does not hold", v.ID))

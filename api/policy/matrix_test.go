@@ -31,8 +31,8 @@ func compile(t testing.TB, sources ...Source) *Set {
 	return set
 }
 
-// resourceOf returns a resource of the kind that the API authorizes the action on. Where ownership
-// matters, the resource belongs to another principal.
+// resourceOf returns a sample resource of the kind that the API uses when it authorizes action a.
+// If the decision depends on who owns the resource, the owner is someone other than the caller.
 func resourceOf(a Action) Resource {
 	switch a {
 	case Reveal, Inject, Put, Versions, Delete, Undelete, Destroy,
@@ -135,9 +135,10 @@ func TestMatrix(t *testing.T) {
 						PasskeyEnroll, PasskeyList, PasskeyRevoke:
 						cell = "own"
 					default:
-						// These actions may give a different result when the resource is the
-						// principal itself, because policies about secrets and vaults do not match
-						// that resource.
+						// For most actions, the result must not change when the resource is the
+						// principal itself. The actions listed below are exempt, because their
+						// policies are about secrets and vaults and so do not match a principal as
+						// the resource.
 						if action != List && action != Inject && action != Versions && action != Open &&
 							action != Lease && action != Connect && action != ConsumerList {
 							t.Errorf("%s by %s differs on oneself", action, w.column)
@@ -220,9 +221,10 @@ func TestCustomPoliciesNeverWiden(t *testing.T) {
 	}
 }
 
-// TestShippedForbidsStandAlone checks that the built-in policies explicitly forbid everything that
-// they do not permit, except for the actions that custom policies may grant. So even a custom
-// permit that slipped past validation would grant nothing more.
+// TestShippedForbidsStandAlone checks that every request is either permitted or explicitly
+// forbidden by the built-in policies. Only the actions that custom policies may grant are exempt. A
+// custom permit for any other action therefore has no effect, even if validation fails to reject
+// it.
 func TestShippedForbidsStandAlone(t *testing.T) {
 	set := compile(t)
 	for _, action := range Actions() {
@@ -235,7 +237,8 @@ func TestShippedForbidsStandAlone(t *testing.T) {
 					(action == List || action == Versions || action == Watch || action == ConsumerList) &&
 						(principal == train || principal == alice && role == PipelineOwner)
 				if role == Writer && principal != n1 && action.IsCustomizable() {
-					// A Writer lists without a policy, and deletes with one.
+					// A Writer can already list secrets without a custom policy. A custom policy
+					// can also allow a Writer to delete and destroy them.
 					canBeGranted = canBeGranted && action != List && action != Versions ||
 						action == Delete || action == Destroy
 				}
@@ -312,7 +315,8 @@ func TestWhoCanHoldARole(t *testing.T) {
 	}
 }
 
-// Without a share, neither a role, a pipeline nor a policy gives a workload anything in another vault.
+// A workload can access another vault only if that vault has shared the resource. No role, pipeline
+// or policy can override this rule.
 func TestNothingPermitsAForeignRequest(t *testing.T) {
 	set := compile(t, Source{"widest", widest})
 	guest := name.Principal{Kind: name.KindWorkload, Name: "hr/train"}

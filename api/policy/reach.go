@@ -9,8 +9,8 @@ import (
 	"github.com/cedar-policy/cedar-go/x/exp/ast"
 )
 
-// Reach lists the statements that can match a request whose time, address, login method and claims
-// are unknown. The lists hold statement IDs.
+// Reach lists the IDs of the policy statements that can match a request when its context (time,
+// address, login method and claims) is unknown.
 type Reach struct {
 	Permits      []string // permit statements that match regardless of the unknown context
 	MaybePermits []string // permit statements that may match, depending on the unknown context
@@ -22,8 +22,8 @@ type Reach struct {
 // denies the request in every context.
 func (r Reach) Possible() bool { return len(r.Forbids) == 0 && len(r.Permits)+len(r.MaybePermits) > 0 }
 
-// Reach evaluates a request without assuming when, from where or how its principal logged in. It
-// ignores the request's Time, Addr, Method and Claims.
+// Reach returns the statements that can match a request in any context. It treats the request's
+// Time, Addr, Method and Claims as unknown.
 func (s *Set) Reach(r Request) Reach { return s.reach(r, func(*rule) bool { return true }) }
 
 // AlwaysForbids reports whether Reach would list a custom statement in Forbids. It evaluates no
@@ -65,9 +65,9 @@ func (s *Set) reach(r Request, include func(*rule) bool) (out Reach) {
 	return out
 }
 
-// assuming returns a copy of the rule that no longer depends on the time, address, login method or
-// claims. Each test of those values is replaced by a constant. The constants favor a match if the
-// `match` argument is true, and a mismatch otherwise.
+// assuming returns a copy of the rule in which each test of the time, address, login method or
+// claims is replaced by true or false. If `match` is true, it picks the constants that make the
+// rule most likely to match. Otherwise it picks those that make it least likely to match.
 func (r *rule) assuming(match bool) *rule {
 	tree := *r.tree
 	tree.Conditions = slices.Clone(tree.Conditions)

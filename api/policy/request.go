@@ -32,7 +32,8 @@ type Resource struct {
 	vault string // the vault that is the resource's Cedar parent, if any
 	path  string // path of a secret, or name of a pipeline or a lease role
 
-	// for an upstream, the secret and the lease role that supply its credential; see Releasing
+	// secret and leaseRole are set only for an upstream. They name the secret and the lease role
+	// that supply the upstream's credential. See Releasing.
 	secret, leaseRole string
 	anyVault          bool // see AnyVault
 }
@@ -40,9 +41,9 @@ type Resource struct {
 // System returns the resource for the cluster as a whole.
 func System() Resource { return Resource{uid: types.NewEntityUID(typeSystem, "hizo")} }
 
-// AnyVault returns the resource for a list that names no vault. Policies see the System, but the
-// caller's roles in all vaults count. So the response must be limited to the caller's vaults, unless
-// all teams are meant to see it.
+// AnyVault returns the resource for a list request that does not specify a vault. Policies see this
+// resource as the System, but a role in any vault is enough to authorize the request. The handler
+// must therefore limit the response to the caller's vaults, except for data that all teams may see.
 func AnyVault() Resource {
 	r := System()
 	r.anyVault = true
@@ -54,8 +55,9 @@ func Vault(vault string) Resource {
 	return Resource{uid: types.NewEntityUID(typeVault, types.String(vault))}
 }
 
-// Folder returns the resource for the secrets of a vault whose paths have the given prefix. Policies
-// see only the Vault. The prefix matters for roles that are limited to a path.
+// Folder returns the resource for all secrets in a vault whose paths have the given prefix. Cedar
+// policies see this resource as the Vault. The prefix is used only to check roles that are
+// restricted to a path.
 func Folder(vault, prefix string) Resource {
 	r := Vault(vault)
 	r.path = prefix
@@ -80,8 +82,8 @@ func LeaseRole(vault, role string) Resource {
 	return Resource{uid: types.NewEntityUID(typeLease, types.String(vault+"/"+role)), vault: vault, path: role}
 }
 
-// Role returns the resource for a role that is granted or revoked in a vault, or cluster-wide if
-// vault is "".
+// Role returns the resource for granting or revoking a role in a vault. If vault is "", the role is
+// cluster-wide.
 func Role(role, vault string) Resource {
 	return Resource{uid: types.NewEntityUID(typeRole, types.String(role)), vault: vault}
 }
@@ -136,10 +138,11 @@ type Request struct {
 	Method string // login method: "password", "secret-id", "certificate", …
 	Claims map[string]string
 
-	// Granted is true if the principal runs a pipeline that grants the action.
+	// Granted is true if the principal has access through a pipeline: it runs a pipeline whose
+	// definition allows this action.
 	Granted bool
-	// Foreign is true if a workload or a run asks for a resource in another vault, which does not
-	// share it. No policy can allow such a request.
+	// Foreign is true if a workload or a pipeline run requests a resource in another vault, and
+	// that vault has not shared the resource. No policy can allow a foreign request.
 	Foreign bool
 	// Confirmed is true if the request will be carried out only after the user has confirmed it
 	// with a passkey.
@@ -160,7 +163,7 @@ type Decision struct {
 	// Request.Granted, Request.Foreign and the policies. That is the case if no policy has read the
 	// time, address, login method, claims or Request.Confirmed.
 	Cacheable bool
-	// ReadsTime is true if the same request may get another decision at another time.
+	// ReadsTime is true if the decision may depend on the current time.
 	ReadsTime bool
 }
 

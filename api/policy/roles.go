@@ -32,9 +32,11 @@ func RoleMask(roles []string) (mask uint8) {
 	return mask
 }
 
-// CanHold reports whether a principal can have a role in a vault, or cluster-wide if vault is "".
-// Only a user can be a SecurityEngineer. So neither a job nor the administrator of the single
-// sign-on provider can ever reveal values.
+// CanHold reports whether p can be given the role in a vault, or cluster-wide if vault is "".
+//
+// Only an individual user can be a SecurityEngineer, not a workload or a single sign-on group. As a
+// result, neither a job nor the administrator of the single sign-on provider can ever reveal secret
+// values.
 func CanHold(p name.Principal, role, vault string) bool {
 	switch role {
 	case SecurityEngineer:

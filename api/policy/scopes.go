@@ -14,9 +14,9 @@ type Scopes struct {
 	Secrets []name.Resource
 }
 
-// Scopes returns the secrets on which custom policies might allow the request's principal to
-// perform the request's action. It ignores conditions and forbid statements, so the caller must
-// still call Decide for each secret.
+// Scopes returns the secrets on which custom policies might allow r.Principal to perform r.Action.
+// It ignores conditions and forbid statements, so the caller must still call Decide for each
+// secret.
 func (s *Set) Scopes(r Request) (out Scopes) {
 	w := newEvaluation(r)
 	for _, rule := range s.byAction[r.Action] {

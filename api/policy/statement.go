@@ -56,7 +56,8 @@ func Statements(source Source) (out []Statement, _ error) {
 
 var principalKinds = map[types.EntityType]name.Kind{typeUser: name.KindUser, typeWorkload: name.KindWorkload}
 
-// vaultNamedBy returns the vault that an entity other than a workload is or belongs to, or "".
+// vaultNamedBy returns the name of the entity if it is a vault, or else the name of the vault that
+// contains it. It returns "" for workloads and for entities that are in no vault.
 func vaultNamedBy(uid types.EntityUID) string {
 	if (Resource{uid: uid}).Kind() == "" {
 		return ""
@@ -99,5 +100,6 @@ func namedActions(tree *ast.Policy) []types.EntityUID {
 	return nil
 }
 
-// AlwaysForbidden reports whether a shipped policy forbids a request, so that no permit has an effect.
+// AlwaysForbidden reports whether a built-in policy forbids the request in every context. If so, no
+// permit statement can allow the request.
 func AlwaysForbidden(r Request) bool { return len(bare().Reach(r).Forbids) > 0 }

@@ -14,7 +14,8 @@ const (
 	Connect       Action = "connect"
 	UpstreamPut   Action = "upstream.put"
 	UpstreamCheck Action = "upstream.check" // like Connect, for a SecurityEngineer who tests the upstream
-	// resource: the System to list all upstreams, or an Upstream to show that one
+	// The resource of UpstreamList is the System when listing all upstreams, or an Upstream when
+	// showing one.
 	UpstreamList   Action = "upstream.list"
 	UpstreamDelete Action = "upstream.delete"
 )
@@ -29,17 +30,18 @@ func Upstream(vault, upstream string) Resource {
 	}
 }
 
-// Releasing returns a copy of r, an upstream resource, that also records where the upstream's
-// credential comes from. The secret and the lease role are in the upstream's vault, and either may
-// be empty.
+// Releasing returns a copy of the upstream resource r that also names the secret and the lease role
+// that supply the upstream's credential. Both are in the upstream's vault, and either may be empty.
 func (r Resource) Releasing(secret, leaseRole string) Resource {
 	r.secret, r.leaseRole = secret, leaseRole
 	return r
 }
 
-// direct returns, for a Connect request, the Inject and Lease requests that would obtain the same
-// credentials without the proxy. For other actions, it returns nil. Connect is denied if a policy
-// forbids one of the returned requests. They need not be permitted.
+// direct returns the Inject and Lease requests that would obtain the same credentials as the
+// Connect request r, but without the proxy. For other actions, it returns nil.
+//
+// Connect is denied if a forbid policy matches any of the returned requests. The returned requests
+// do not need a matching permit.
 func (r Request) direct() (list []Request) {
 	if r.Action != Connect || r.Foreign {
 		return nil
@@ -56,9 +58,11 @@ func (r Request) direct() (list []Request) {
 	return list
 }
 
-// coversConnect reports whether a rule that names no action applies to the Connect action. A permit
-// with conditions applies only if it mentions upstreams. Its conditions might exclude a secret, and
-// Connect would then give access to that secret through an upstream.
+// coversConnect reports whether a rule with an unrestricted action scope applies to the Connect
+// action. It does if the rule is a forbid, has no conditions, or mentions upstreams.
+//
+// Other permits do not apply, because their conditions might exclude a secret. Applying them to
+// Connect would give access to that secret through an upstream.
 func (r *rule) coversConnect() bool {
 	return r.forbid || len(r.tree.Conditions) == 0 || upstreamWords.Match(r.policy.MarshalCedar())
 }

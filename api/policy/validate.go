@@ -144,7 +144,8 @@ func validateStatement(at locator, p *cedar.Policy) []Problem {
 	return problems
 }
 
-// sourceOf names what gives an action that no policy can permit, and the command that grants it.
+// sourceOf returns help text for an action that custom policies cannot permit. The text says how a
+// principal gets that permission instead, and which command to run.
 func sourceOf(action Action) string {
 	switch action {
 	case Put:
@@ -218,7 +219,7 @@ func entities(tree *ast.Policy) func(yield func(types.EntityUID) bool) {
 }
 
 // checkEntity returns an error message if the entity's name is invalid. Without this check, a
-// policy with such a name would be accepted but never match.
+// policy that uses an invalid name would be accepted but would never match.
 func checkEntity(uid types.EntityUID) string {
 	var err error
 	id := string(uid.ID)
@@ -324,9 +325,9 @@ func hasDeepOperand(tree *ast.Policy) (found bool) {
 }
 
 // tooDeep reports whether a text is nested too deeply for the recursive parser, and at which
-// offset. Nesting includes brackets, consecutive unary operators, and chained if expressions ("if a
-// then b else if …"). It may overestimate the depth when operators follow an `if`, but never
-// underestimates it.
+// offset. Brackets, consecutive unary operators and chained if expressions ("if a then b else if
+// …") all add to the depth. tooDeep may overestimate the depth when operators follow an `if`, but
+// it never underestimates it.
 func tooDeep(text string) (int, bool) {
 	var (
 		outer []level // the open brackets, innermost last

@@ -124,12 +124,13 @@ func listen(t testing.TB, network, address string, serve func(net.Conn)) string 
 }
 
 // broker is a test listener that also acts as the credential Source. At the end of every test, it
-// checks that the canary secret appears in no error and in no bytes sent to the job. It also checks
-// that each credential was released exactly once.
+// checks that the canary secret appeared neither in an error nor in the bytes sent to the job. It
+// also checks that Release was called exactly once for each acquired credential.
 type broker struct {
 	address, url string
-	// values holds the credentials that Acquire returns: normally the first one, and the last one
-	// after a refresh. An empty list simulates a broker that has lost access.
+	// values holds the credentials for Acquire to return. Acquire normally returns the first
+	// element, and returns the last element when asked for a refresh. An empty list simulates a
+	// broker that has lost access.
 	values                   []map[string]secret.Bytes
 	drain, end               chan struct{}
 	stop                     func()
@@ -176,7 +177,7 @@ func (b *broker) Withheld(what string) {
 	b.withheld += what + "\n"
 }
 
-// reports returns the arguments of Withheld since the last call, one on each line.
+// reports returns the messages passed to Withheld since the previous call to reports, one per line.
 func (b *broker) reports() (lines string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()

@@ -17,16 +17,17 @@ import (
 	"github.com/klauspost/compress/zstd"
 )
 
-// This file forwards a body that has a Content-Encoding. The proxy never asks for one, so it is
-// usually a stored archive. The job gets the original bytes, each only after the data that it
-// encodes has been searched for the key. The decoded data is not kept.
+// This file forwards response bodies that have a Content-Encoding. The proxy never requests an
+// encoding, so an encoded body is usually a stored archive. The proxy decodes the body only to
+// search it for the API key, and discards the decoded data. The job receives the original encoded
+// bytes, each part only after its decoded form has been searched.
 
 const (
 	maxCodings = 3        // maximum number of stacked content codings
 	maxWindow  = 16 << 20 // maximum bytes of history in a zstd decoder, the same as in Brotli
 	maxPending = 4 << 20  // maximum bytes that wait for a decoder's output; a bzip2 block has 900 kB
-	// maxLargeDecoders limits the concurrent responses of an upstream whose decoders need
-	// megabytes. Further responses wait.
+	// maxLargeDecoders limits how many responses from one upstream can use a large decoder (one
+	// that needs megabytes of memory) at the same time. Further responses wait.
 	maxLargeDecoders = 8
 )
 
@@ -50,8 +51,9 @@ func isCompressed(header http.Header) bool {
 	})
 }
 
-// detectFormat returns the format of data that begins with `head`. A signature in the data takes
-// precedence over the coding's name. The coding deflate is used with and without a zlib header.
+// detectFormat returns the compression format of data that begins with `head`. Magic bytes in the
+// data take precedence over `coding`, the name from Content-Encoding. Servers send "deflate" both
+// with and without a zlib header.
 func detectFormat(coding string, head []byte) string {
 	switch {
 	case bytes.HasPrefix(head, []byte("\x1f\x8b\x08")):
@@ -66,7 +68,8 @@ func detectFormat(coding string, head []byte) string {
 	return coding
 }
 
-// newDecoder returns nil if the format is unknown, or if the data does not have that format.
+// newDecoder returns a reader that decompresses `from`. It returns nil if the format is unknown, or
+// if the data does not have that format.
 func newDecoder(format string, from io.Reader) io.Reader {
 	var decoder io.Reader
 	var err error
@@ -116,8 +119,8 @@ func (x *exchange) decode(body io.Reader, codings []string, use func(io.Reader) 
 	return use(decoder)
 }
 
-// copyEncoded copies an encoded body unchanged. It fails if the key occurs in the body, or in the
-// result of decoding it. Data that cannot be decoded is searched as it is.
+// copyEncoded copies a content-encoded body unchanged. It fails if the API key occurs in either the
+// encoded or the decoded data. If the body cannot be decoded, only the raw bytes are searched.
 func (x *exchange) copyEncoded(to io.Writer, body io.Reader, codings []string) error {
 	if len(codings) > maxCodings {
 		return errEncoding
@@ -151,8 +154,9 @@ type encodedSearch struct {
 	hasSlot bool // in largeDecoders
 }
 
-// search reads a stream to its end, and searches it and its decodings. It calls `cleared` with the
-// number of bytes at the start of the stream that hold no part of the key.
+// search reads a stream to its end and looks for the API key, both in the raw bytes and in each
+// decoded layer. As it progresses, it calls cleared(n) to report that the first n bytes of the
+// stream contain no part of the key.
 func (s *encodedSearch) search(from io.Reader, codings []string, cleared func(int64) error) error {
 	masked := s.scrub.Scan(from, s.withhold)
 	defer masked.Close()
@@ -206,12 +210,13 @@ func (s *encodedSearch) search(from io.Reader, codings []string, cleared func(in
 	}
 }
 
-// checkpoint says that the first `in` bytes of a decoder's input decode to `out` bytes.
+// checkpoint records that the first `in` bytes of a decoder's input decode to `out` bytes.
 type checkpoint struct{ in, out int64 }
 
-// decoderInput feeds a decoder, and translates positions in its output to positions in its input.
-// It relies on two properties of the decoders. When one returns output, it has decoded all that it
-// has read. And it reads more only after it has returned all of that output.
+// decoderInput is the reader that a decoder reads from. It maps positions in the decoder's output
+// back to positions in its input. The mapping relies on two properties of the decoders. First, when
+// a decoder returns output, it has decoded all the input that it has read. Second, a decoder reads
+// more input only after it has returned all of that output.
 type decoderInput struct {
 	from    *bufio.Reader
 	cleared func(int64) error
@@ -229,7 +234,8 @@ func (d *decoderInput) addOutput(n int) {
 	}
 }
 
-// clearOutput clears the input that decodes to no more than the first n bytes of output.
+// clearOutput records that the first n bytes of decoded output do not contain the API key. It marks
+// the input that decodes to at most those n bytes as safe to forward.
 func (d *decoderInput) clearOutput(n int64) error {
 	reached := d.oldest
 	if d.clean = n; n >= d.newest.out {
@@ -241,8 +247,8 @@ func (d *decoderInput) clearOutput(n int64) error {
 	return d.cleared(reached.in)
 }
 
-// beforeRead adds a checkpoint if there is new output. The read may block, so this is the last
-// chance to forward an event of a stream.
+// beforeRead adds a checkpoint if the decoder has produced new output. The next read may block, so
+// data that is already safe, such as an event in a streaming response, must be forwarded now.
 func (d *decoderInput) beforeRead() error {
 	if d.err == nil && d.position.out > d.newest.out {
 		d.newest = checkpoint{d.readAtOutput, d.position.out}
@@ -262,7 +268,8 @@ func (d *decoderInput) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// ReadByte keeps the decoders of the standard library from reading ahead.
+// ReadByte implements io.ByteReader. Without this method, the standard library's decoders would
+// buffer their input and read ahead.
 func (d *decoderInput) ReadByte() (byte, error) {
 	if err := d.beforeRead(); err != nil {
 		return 0, err

@@ -21,13 +21,13 @@ import (
 	"github.com/hizo/hizo/crypto/secret"
 )
 
-// Results of serve that are not the status of an error response.
+// Special status values that serve returns in place of an HTTP error status.
 const (
 	statusSent    = -1 // the job has the server's response
 	statusAborted = -2 // the job has a part of the response, so its connection must be aborted
 )
 
-// unsafeError says why the proxy does not forward a body, although the server sends it.
+// unsafeError is the reason why the proxy blocks a response body that the server sent.
 type unsafeError string
 
 func (e unsafeError) Error() string { return string(e) }
@@ -35,7 +35,8 @@ func (e unsafeError) Error() string { return string(e) }
 const errWithheld = unsafeError("the response contains the upstream's credential, so the broker withholds it: " +
 	"if the credential also occurs in ordinary data, replace it with a random one")
 
-// exchange is one allowed request of a job, and the response to it.
+// exchange holds the state of one HTTP request that the proxy has allowed a job to make, and of the
+// server's response.
 type exchange struct {
 	*httpAPI
 	w          http.ResponseWriter
@@ -62,8 +63,8 @@ type response struct {
 	copyBody func(to io.Writer) error
 }
 
-// run forwards the request. If the server responds with 401 and there is a newer key, it tries that
-// key once. The results are those of serve.
+// run forwards the request. If the server responds with 401 and a newer API key is available, run
+// retries once with that key. The return values have the same meaning as those of serve.
 func (x *exchange) run() (status int, err error) {
 	c, err := x.source.Acquire(x.in.Context(), nil)
 	if err != nil {
@@ -76,8 +77,9 @@ func (x *exchange) run() (status int, err error) {
 	return status, err
 }
 
-// attempt forwards the request with one credential, and releases it. If `refresh` is true, it may
-// instead return a newer credential to try.
+// attempt forwards the request once with the credential c, and then calls c.Release. If `refresh`
+// is true and the server rejects c, attempt may return a newer credential for the caller to retry
+// with.
 func (x *exchange) attempt(c *Credential, refresh bool) (fresh *Credential, status int, err error) {
 	defer c.Release()
 	if x.key, err = x.httpAPI.key(c.Fields); err != nil {
@@ -123,7 +125,7 @@ func (x *exchange) attempt(c *Credential, refresh bool) (fresh *Credential, stat
 	return nil, http.StatusBadGateway, x.scrubError(err)
 }
 
-// String names the request in messages.
+// String returns the request's method and path for use in messages, with the API key masked.
 func (x *exchange) String() string {
 	return fmt.Sprintf("%s %.200q", x.in.Method, x.scrub.Text(x.path))
 }
@@ -131,7 +133,8 @@ func (x *exchange) String() string {
 // scrubError masks the key in an error, which may quote a malformed response.
 func (x *exchange) scrubError(err error) error { return errors.New(x.scrubText(err.Error())) }
 
-// newerCredential returns a credential with another key than the rejected one, or nil.
+// newerCredential returns a credential whose API key differs from the key in `rejected`, or nil if
+// there is none.
 func (x *exchange) newerCredential(rejected *Credential) (*Credential, error) {
 	fresh, err := x.source.Acquire(x.ctx, rejected)
 	if err != nil {
@@ -157,9 +160,10 @@ type success struct {
 
 var hashSeed = maphash.MakeSeed()
 
-// judgeLogin reports whether a status means that the server rejects the key. Servers also respond
-// with 401 for a resource that is missing or forbidden. That is assumed if the server has accepted
-// the key for another path within the last minute.
+// judgeLogin reports whether an HTTP status means that the server has rejected the API key. A 401
+// is ambiguous, because servers also use it for missing or forbidden resources. If the server
+// accepted the same key for another path within the last minute, judgeLogin attributes the 401 to
+// the resource and returns false.
 func (x *exchange) judgeLogin(status int) (rejected bool) {
 	now := success{maphash.Bytes(hashSeed, x.key.Reveal()), maphash.String(hashSeed, x.path), time.Now()}
 	if status < 300 {
@@ -192,7 +196,7 @@ func (x *exchange) roundTrip(r *http.Request) (*http.Response, error) {
 	return x.send(httptrace.WithClientTrace(x.ctx, trace), r, x.user, x.key)
 }
 
-// whole returns a response whose body is forwarded from beginning to end.
+// whole wraps resp in a response that forwards the entire body to the job.
 func (x *exchange) whole(resp *http.Response) response {
 	if isBodiless(resp.StatusCode) { // in HTTP/2, net/http would expect a body of the stated length
 		return response{resp, func(io.Writer) error { return nil }}
@@ -234,8 +238,9 @@ func mediaType(header http.Header) string {
 	return strings.ToLower(strings.TrimSpace(media))
 }
 
-// isDownload reports whether a response may be stored data, which masking would corrupt. Only
-// errors, and text in response to other methods than GET, are not.
+// isDownload reports whether a response may be stored data, such as a file, which masking the API
+// key would corrupt. Every successful response is treated as a download, except a text response
+// that has no Content-Disposition header and answers a method other than GET.
 func (x *exchange) isDownload(resp *http.Response) bool {
 	media := mediaType(resp.Header)
 	text := media == "" || strings.HasPrefix(media, "text/") || strings.HasSuffix(media, "json") ||
@@ -244,13 +249,15 @@ func (x *exchange) isDownload(resp *http.Response) bool {
 		(x.in.Method == http.MethodGet || !text || resp.Header["Content-Disposition"] != nil)
 }
 
-// withhold reports a match of the key, and fails the response.
+// withhold is called when the API key is found in a response that must be blocked. It notifies the
+// Source and returns errWithheld, which fails the request.
 func (x *exchange) withhold(redact.Match) error {
 	x.source.Withheld(fmt.Sprintf("the response to %s contains the credential, so the request has failed", x))
 	return errWithheld
 }
 
-// reportMask reports a match of the key, once for each response, and lets the response continue.
+// reportMask is called when the API key is masked in a response. It notifies the Source, at most
+// once per response, and returns nil so that forwarding continues.
 func (x *exchange) reportMask(redact.Match) error {
 	if !x.masked {
 		x.masked = true
@@ -259,7 +266,8 @@ func (x *exchange) reportMask(redact.Match) error {
 	return nil
 }
 
-// scrubText masks the key in a text from the server, and reports it.
+// scrubText masks the API key in a text from the server. If the text contained the key, it calls
+// reportMask.
 func (x *exchange) scrubText(text string) string {
 	masked := x.scrub.Text(text)
 	if masked != text {
@@ -288,8 +296,9 @@ func (x *exchange) responseHeader(from http.Header) http.Header {
 	return header
 }
 
-// respond forwards a response. If its length is known, the headers are sent with the first bytes of
-// the body, so that a short download that contains the key fails with a status and a message.
+// respond forwards a response to the job. If the body's length is known, respond delays the headers
+// until the first bytes of the body are ready. That way, if a short download contains the API key,
+// the proxy can still send an error status and message instead.
 func (x *exchange) respond(resp response) error {
 	flush := http.NewResponseController(x.w).Flush
 	write := writerFunc(func(b []byte) (n int, err error) {
@@ -331,7 +340,8 @@ func (x *exchange) writeHeader(resp *http.Response) {
 	}
 	if isBodiless(resp.StatusCode) {
 		for _, name := range []string{"Content-Type", "Content-Length"} {
-			// net/http removes these headers from such responses, but only in their canonical form
+			// For this status code, net/http strips these headers if their names are in canonical
+			// form. Use lowercase names to keep them.
 			header[strings.ToLower(name)], header[name] = header[name], nil
 		}
 	}

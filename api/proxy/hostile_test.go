@@ -57,7 +57,8 @@ func TestOtherSpellingsPassNoRule(t *testing.T) {
 	}
 }
 
-// The test server never reads request bodies, so it parses a body as the start of the next request.
+// The test server never reads request bodies, so it misparses a body as the start of the next
+// request.
 func TestUnreadBodyGetsNoKey(t *testing.T) {
 	address := listen(t, "tcp", "127.0.0.1:0", func(conn net.Conn) {
 		defer conn.Close()

@@ -54,14 +54,15 @@ var (
 	// forwardingHeader matches the request headers that are removed because they describe another
 	// proxy.
 	forwardingHeader = regexp.MustCompile(`^((X-)?Forwarded(-.*)?|X-Envoy-.*|X-Host|X-Real-Ip|Proxy)$`)
-	// encodingHeader matches the request headers that are removed because they would keep the key
-	// from being found in the response.
+	// encodingHeader matches request headers that the proxy removes. They could make the server
+	// encode the response in a way that hides the API key from the proxy's search.
 	encodingHeader = regexp.MustCompile(`^(.*Accept-Encoding|Accept-Charset|Request-Range|Sec-Websocket-Extensions)$`)
-	// searchedCharset matches a charset parameter, in lowercase, in which the key is found.
+	// searchedCharset matches the lowercase charset parameter of each charset in which the proxy
+	// can detect the API key.
 	searchedCharset = regexp.MustCompile(`charset="?(utf-?(8|16|32)|us-ascii|iso-8859-)`)
-	// overrideHeaders are the prefixes of headers that make some servers use another method, path or
-	// user. A request with one is rejected: without the header it would do something else than the
-	// job asked for.
+	// overrideHeaders are the prefixes of headers that make some servers use another method, path
+	// or user. The proxy rejects a request that has one of these headers. Just removing the header
+	// would make the request do something other than what the job asked for.
 	overrideHeaders = []string{
 		"X-Http-", "X-Method-", "X-Original-", "X-Rewrite-", "Script-Name", "X-Script-Name", "Path-Info",
 		"Sudo", "Impersonate-", "X-Impersonate", "As-User", "X-As-User", "On-Behalf-Of", "X-On-Behalf-Of",
@@ -143,7 +144,7 @@ func newHTTP(o *options) Protocol {
 	return h
 }
 
-// parseAuth reads the option auth, and reports whether it is valid.
+// parseAuth parses the upstream's "auth" option, and reports whether it is valid.
 func (h *httpAPI) parseAuth(auth string) bool {
 	switch kind, name, _ := strings.Cut(auth, ":"); kind {
 	case "bearer":
@@ -274,8 +275,8 @@ func (h *httpAPI) Serve(ctx context.Context, conn net.Conn, job Job) (failure er
 				return
 			case status == statusAborted:
 				// Abort the connection, so that the client can tell that the response is
-				// incomplete. In HTTP/1.0, closing it can mark the regular end of a body, so it is
-				// reset.
+				// incomplete. An HTTP/1.0 client would treat a normal close as the end of the body,
+				// so send it a TCP reset instead.
 				if tcp, ok := conn.(*net.TCPConn); ok && !r.ProtoAtLeast(1, 1) {
 					_ = tcp.SetLinger(0) // fails only if the connection is closed
 				}
@@ -318,8 +319,9 @@ func (h *httpAPI) authenticate(r *http.Request, job Job) (root, path string, ok 
 		h.parameter != "" && job.acceptsPass(r.URL.Query().Get(h.parameter))
 }
 
-// serve proxies one request. It returns the HTTP status and the error to respond with, or else
-// statusSent or statusAborted, and possibly an error to report.
+// serve proxies one request. If it has not sent a response, it returns the HTTP status and the
+// error that the caller must send to the job. Otherwise it returns statusSent or statusAborted,
+// possibly with an error to report.
 func (h *httpAPI) serve(w http.ResponseWriter, r *http.Request, conn net.Conn, job Job) (int, error) {
 	root, path, ok := h.authenticate(r, job)
 	switch {
@@ -328,7 +330,8 @@ func (h *httpAPI) serve(w http.ResponseWriter, r *http.Request, conn net.Conn, j
 	case !strings.HasPrefix(r.RequestURI, "/"):
 		return http.StatusBadRequest, errors.New("the broker is no proxy: use its URL as the base URL")
 	case !r.ProtoAtLeast(1, 1) && conn.LocalAddr().Network() == "unix":
-		// A Unix socket cannot be reset, so an incomplete body would look like a complete one.
+		// In HTTP/1.0, only a connection reset can signal an incomplete body. A Unix socket cannot
+		// be reset, so a truncated body would look complete.
 		return http.StatusHTTPVersionNotSupported, errors.New("a Unix socket needs HTTP/1.1")
 	case overridesMethod(r.URL.RawQuery):
 		return http.StatusForbidden, errors.New("the query has a parameter such as _method that overrides the method")
@@ -424,7 +427,8 @@ func hasPrefix(s string, prefixes []string) bool {
 	return slices.ContainsFunc(prefixes, func(prefix string) bool { return strings.HasPrefix(s, prefix) })
 }
 
-// requestHeader returns the headers or trailers that the server gets.
+// requestHeader filters the headers or trailers of the job's request, and returns those to forward
+// to the upstream server.
 func (h *httpAPI) requestHeader(from http.Header, job Job) http.Header {
 	header := from.Clone()
 	stripHeaders(header)
@@ -438,8 +442,8 @@ func (h *httpAPI) requestHeader(from http.Header, job Job) http.Header {
 	return header
 }
 
-// hidesKey reports whether a request header can make the server respond in a form in which the key
-// would not be found.
+// hidesKey reports whether a request header could make the server encode its response so that the
+// proxy cannot detect the API key in it.
 func hidesKey(name, value string) bool {
 	plain := normalizeHeader(name)
 	return encodingHeader.MatchString(plain) ||
@@ -447,7 +451,7 @@ func hidesKey(name, value string) bool {
 		plain == "Accept" && strings.Contains(searchedCharset.ReplaceAllString(strings.ToLower(value), ""), "charset")
 }
 
-// requestQuery removes the parameter that carries the key from a query, and keeps all other bytes.
+// requestQuery removes the API key parameter from a query string, and leaves the rest unchanged.
 func (h *httpAPI) requestQuery(query string) string {
 	if h.parameter == "" {
 		return query
@@ -478,7 +482,8 @@ func (h *httpAPI) basic(user, key secret.Bytes) []byte {
 		fmt.Appendf(nil, "%.1024s:%s", cmp.Or(h.user, string(user.Reveal()), "hizo"), key.Reveal()))
 }
 
-// scrubber returns a scrubber for the API key, and for the form in which the server receives it.
+// scrubber returns a Scrubber that masks the API key, both as is and in the encoding in which it is
+// sent to the server.
 func (h *httpAPI) scrubber(user, key secret.Bytes) *redact.Scrubber {
 	switch {
 	case h.basicAuth:
@@ -489,8 +494,8 @@ func (h *httpAPI) scrubber(user, key secret.Bytes) *redact.Scrubber {
 	return redact.New(key.Reveal())
 }
 
-// send sends a copy of the request with the API key added. It does not follow redirects. An error
-// may quote the server, so the caller must scrub it.
+// send sends a copy of the request with the API key added. It does not follow redirects. The
+// returned error may quote the server's response, so the caller must mask the key in it.
 func (h *httpAPI) send(ctx context.Context, r *http.Request, user, key secret.Bytes) (*http.Response, error) {
 	trailer := r.Trailer // not copied, because its values arrive with the end of the body
 	r = r.Clone(ctx)

@@ -28,7 +28,7 @@ import (
 )
 
 // startAPI starts an HTTPS server that requires the canary secret as its API key, and returns the
-// upstream options for that server. In the header X-Any, it accepts any key.
+// upstream options for that server. The server also accepts every request that has an X-Any header.
 func startAPI(t *testing.T, http2 bool, handle http.HandlerFunc) map[string]string {
 	s := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if user, password, _ := r.BasicAuth(); user+":"+password != "job:"+canary &&

@@ -16,13 +16,14 @@ import (
 var (
 	// escapeSequence matches a percent-encoded byte, and the %uXXXX form that IIS accepts.
 	escapeSequence = regexp.MustCompile(`%([[:xdigit:]]{2}|[uU][[:xdigit:]]{4})`)
-	// overlongUTF8 lists how invalid encodings of ASCII characters begin. Some servers decode them.
+	// overlongUTF8 lists the leading bytes of overlong UTF-8 encodings of ASCII characters. These
+	// encodings are invalid, but some servers decode them.
 	overlongUTF8 = []string{"\xc0", "\xc1", "\xe0\x80", "\xf0\x80", "\xf8\x80", "\xfc\x80"}
 )
 
-// requestPath returns a request's path as the job sent it, except that bytes which RFC 3986 does
-// not allow there are escaped. For a path with such a byte, URL.EscapedPath would turn %2F into a
-// slash.
+// requestPath returns a request's path as the job sent it, but escapes any bytes that RFC 3986 does
+// not allow in a path. URL.EscapedPath is not suitable: if the path contains a disallowed byte, it
+// also turns %2F into a slash.
 func requestPath(r *http.Request) string {
 	if !strings.HasPrefix(r.RequestURI, "/") {
 		return r.URL.EscapedPath()
@@ -50,9 +51,10 @@ func unescapeLeniently(s string) string {
 	})
 }
 
-// worstReading returns what a chain of careless servers could make of a decoded path. They might
-// decode it again, turn full-width characters into ASCII, drop invalid UTF-8, and take a backslash
-// for a slash. ok is false if the path is encoded too many times, or has overlong UTF-8.
+// worstReading returns the worst-case interpretation of a decoded path by a chain of lenient
+// servers. Those servers might decode the path again, turn full-width characters into ASCII, drop
+// invalid UTF-8, and treat a backslash as a slash. ok is false if the path is percent-encoded too
+// many times, or has overlong UTF-8.
 func worstReading(path string) (reading string, ok bool) {
 	for range 4 {
 		next := norm.NFKC.String(unescapeLeniently(path))
@@ -65,13 +67,13 @@ func worstReading(path string) (reading string, ok bool) {
 	return "", false
 }
 
-// endsPath reports whether some servers ignore the rest of a segment or path from this character
-// on.
+// endsPath reports whether some servers treat r as the end of a path or segment, and ignore what
+// follows it.
 func endsPath(r rune) bool { return r == ';' || r == '?' || r == '#' || unicode.IsControl(r) }
 
-// onlyDescends reports whether no server can read a decoded path as leading to a parent directory
-// or back to the root. Such a path stays below each of its prefixes, whatever other characters it
-// has.
+// onlyDescends reports whether a decoded path is safe from path traversal. It returns false if any
+// server could interpret the path as leading to a parent directory or back to the root. A safe path
+// stays below each of its prefixes, whatever other characters it has.
 func onlyDescends(path string) bool {
 	reading, ok := worstReading(path)
 	parts := strings.FieldsFunc(reading, func(r rune) bool { return r == '/' || endsPath(r) })
@@ -86,8 +88,9 @@ func onlyDescends(path string) bool {
 		})
 }
 
-// isOneSegment reports whether every server reads a decoded segment as exactly one segment that is
-// not empty, and also reads the segments after it, unless it is the last.
+// isOneSegment reports whether every server interprets a decoded path segment as exactly one
+// non-empty segment. If `last` is false, the segment also must not make a server ignore the
+// segments that follow it.
 func isOneSegment(segment string, last bool) bool {
 	reading, ok := worstReading(segment)
 	if strings.Contains(reading, "/") {

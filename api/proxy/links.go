@@ -14,9 +14,12 @@ import (
 	"strings"
 )
 
-// This file rewrites links to the upstream, which would lead a job past the proxy or lose its pass.
-// A stored file must never change, and nothing in a response proves that it is not one. So bodies
-// are rewritten only for known protocols, and for the paths of the option `links`.
+// This file rewrites links in responses that point to the upstream server. A job that followed such
+// a link would bypass the proxy, or lose the proxy password in its URL.
+//
+// Rewriting must never alter a stored file, and the proxy cannot reliably tell from a response
+// whether it is one. Bodies are therefore rewritten only for known protocols, and for the paths
+// listed in the "links" option.
 
 const (
 	lfsType  = "application/vnd.git-lfs+json"
@@ -24,9 +27,11 @@ const (
 )
 
 var (
-	// knownLinkPaths matches the pages of a Python package index, and Anthropic's message batches.
+	// knownLinkPaths matches the request paths whose responses are known to contain links: the
+	// pages of a Python package index, and Anthropic's message batches.
 	knownLinkPaths = regexp.MustCompile(`/\+?simple/([^/]+/)?$|/v1/messages/batches(/[^/]+(/cancel)?)?$`)
-	// slashlessIndex matches the HTML pages of an index without their final slash.
+	// slashlessIndex matches the path of an HTML page of a Python package index when the trailing
+	// slash is omitted.
 	slashlessIndex = regexp.MustCompile(`/\+?simple(/[^/]+)?$`)
 	// pypiJSON matches a project or a release in PyPI's JSON API.
 	pypiJSON = regexp.MustCompile(`/pypi(/[^/]+){1,2}/json/?$`)
@@ -40,9 +45,9 @@ var (
 	linkField = regexp.MustCompile(`(?i)(url|uri|href|link|next|prev|previous)"$`)
 )
 
-// localLink returns the link by which the job reaches the target of a link from the server. root is
-// the path that holds the pass, or empty. Links to other servers, and links relative to the current
-// directory, do not change.
+// localLink rewrites a link from the upstream server so that it points to the proxy. `root` is the
+// path prefix that contains the job's proxy password, or "". Links to other servers, and links
+// relative to the current directory, are returned unchanged.
 func (x *exchange) localLink(link, root string) string {
 	plainHost := func(host string) string {
 		return strings.TrimSuffix(strings.TrimSuffix(strings.ToLower(host), ":443"), ":80")
@@ -78,7 +83,8 @@ func (x *exchange) localHost() string {
 func (x *exchange) rewriteHeader(name, value string) string {
 	switch name {
 	case "Location", "Content-Location", "Operation-Location":
-		// the job would resolve these relative links to a path without the pass
+		// Make these relative links absolute first. Otherwise the job would resolve them to a path
+		// that lacks its proxy password.
 		if x.path == "" || strings.HasPrefix(value, "../") {
 			if to, err := x.out.URL.Parse(value); err == nil {
 				value = to.String()
@@ -104,7 +110,8 @@ func (x *exchange) linkRewriter(resp *http.Response) func(to io.Writer, from io.
 		!inline.MatchString(resp.Header.Get("Content-Disposition")):
 		return nil
 	case media == lfsType && x.in.Method == http.MethodPost:
-		// git-lfs replaces its own Authorization header, which may hold the pass, with the server's
+		// Put the job's proxy password in the link's path. It can't go in the Authorization header,
+		// because git-lfs replaces that header with the one that the server supplies.
 		root = strings.TrimSuffix("/"+x.pass, "/")
 	case strings.HasPrefix(media, pypiType), isHTML && strings.Contains(x.in.Header.Get("Accept"), pypiType):
 	case isJSON && pypiJSON.MatchString(x.out.URL.Path):
@@ -118,8 +125,8 @@ func (x *exchange) linkRewriter(resp *http.Response) func(to io.Writer, from io.
 	return func(to io.Writer, from io.Reader) error { return rewriteHTML(to, from, local) }
 }
 
-// hasLinks reports whether the links in the response for this path are rewritten. A wildcard does
-// not select what looks like a stored file.
+// hasLinks reports whether the proxy should rewrite links in the response to this request's path.
+// If the response looks like a stored file, a match by a wildcard pattern is not enough.
 func (x *exchange) hasLinks(resp *http.Response, isHTML bool) bool {
 	isFile := x.in.Method == http.MethodGet && !strings.HasSuffix(x.path, "/") &&
 		(resp.Header.Get("Accept-Ranges") == "bytes" ||
@@ -131,9 +138,9 @@ func (x *exchange) hasLinks(resp *http.Response, isHTML bool) bool {
 	})
 }
 
-// rewritePieces copies a stream, and passes each piece that ends with the delimiter through
-// `rewrite`. A piece of more than 64 KiB is copied unchanged, and `rewrite` gets an empty piece in
-// its place.
+// rewritePieces copies a stream. It splits the stream after each delimiter, and replaces each piece
+// with the result of `rewrite`. A piece longer than 64 KiB is copied unchanged, and `rewrite` is
+// called with an empty slice instead.
 func rewritePieces(to io.Writer, from io.Reader, delimiter byte, rewrite func([]byte) []byte) error {
 	out := bufio.NewWriterSize(to, 64<<10)
 	in := bufio.NewReaderSize(readerFunc(func(b []byte) (int, error) {
@@ -158,12 +165,14 @@ func rewritePieces(to io.Writer, from io.Reader, delimiter byte, rewrite func([]
 	}
 }
 
-// rewriteJSON rewrites each string that is an absolute link. It rewrites a string that begins with
-// a slash only if the field's name says that it is a link. All other bytes stay as they are.
+// rewriteJSON copies a JSON stream, and applies `local` to each string that is an absolute URL. It
+// also applies `local` to a string that begins with a slash, if the field's name indicates a link.
+// All other bytes are copied unchanged.
 func rewriteJSON(to io.Writer, from io.Reader, local func(string) string) error {
 	var afterName, inLinkField, afterEscape bool // describe the previous piece
 	return rewritePieces(to, from, '"', func(piece []byte) []byte {
-		// Between strings, JSON has no text that begins like a link.
+		// There is no need to track whether this piece is inside a string, because JSON text
+		// outside of strings never starts with "http" or "/".
 		isLink := !afterEscape && (bytes.HasPrefix(piece, []byte("http")) ||
 			inLinkField && (bytes.HasPrefix(piece, []byte("/")) || bytes.HasPrefix(piece, []byte(`\/`))))
 		inLinkField = afterName && string(bytes.Join(bytes.Fields(piece), nil)) == `:"`

@@ -11,7 +11,7 @@ import (
 	"unicode"
 )
 
-// options reads the options of an upstream, and records the first error.
+// options is a parser for the options of an upstream. It records the first error.
 type options struct {
 	given map[string]string
 	known []string

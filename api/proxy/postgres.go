@@ -206,8 +206,8 @@ func pgStart(conn io.ReadWriter) (code uint32, body []byte, err error) {
 	return 0, nil, errPgPacket
 }
 
-// authenticate checks a StartupMessage and the job's per-run password. It returns the startup
-// parameters to forward to the PostgreSQL server.
+// authenticate checks a StartupMessage and the password that the job presents to the proxy. It
+// returns the startup parameters to forward to the PostgreSQL server.
 func (p *postgres) authenticate(conn io.ReadWriter, job Job, version uint32, body []byte) (map[string]string, error) {
 	text, ended := strings.CutSuffix(string(body), "\x00\x00")
 	words := strings.Split(text, "\x00")
@@ -428,8 +428,9 @@ func (s *pgSession) toServer(write func([]byte) (int, error), b []byte) (more bo
 			s.awaited, s.unsynced = s.awaited+1, false
 		case 'P', 'B', 'E', 'D', 'C':
 			s.unsynced = true
-		// CopyDone or CopyFail ends a COPY. If the client started the COPY with Execute and Sync,
-		// the server has ignored that Sync. Stop waiting for its ReadyForQuery response.
+		// CopyDone ('c') or CopyFail ('f') ends a COPY. If the client started the COPY with Execute
+		// and Sync, the server has ignored that Sync and will not send ReadyForQuery for it. Stop
+		// waiting for that response.
 		case 'c', 'f':
 			if s.recent == [2]byte{'E', 'S'} {
 				s.awaited, s.unsynced = max(0, s.awaited-1), true
@@ -465,8 +466,8 @@ func (s *pgSession) toJob(conn net.Conn, b []byte) (more bool, err error) {
 	return s.down.have > 0 || s.down.head[0] == 'D' || s.down.head[0] == 'd', err
 }
 
-// retire stops forwarding in both directions if the session has been idle since the previous call.
-// It reports whether forwarding was stopped.
+// retire stops forwarding in both directions if the session has been idle since the previous call
+// to retire. It reports whether forwarding was stopped.
 func (s *pgSession) retire() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()

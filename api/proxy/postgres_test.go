@@ -122,8 +122,9 @@ func TestPostgres(t *testing.T) {
 		must(t, err)
 		says(t, db.Log(t), "job@postgres hizo run-8 psql")
 	})
-	// libpq takes each setting that a URL lacks from the environment (PostgreSQL 18 manual,
-	// "Environment Variables"). asyncpg 0.32 and pgx 5 send unknown URL parameters to the server.
+	// libpq reads a setting from the environment if the URL does not specify it (PostgreSQL 18
+	// manual, "Environment Variables"). asyncpg 0.32 and pgx 5 send unknown URL parameters to the
+	// server.
 	t.Run("the URL overrides inherited settings", func(t *testing.T) {
 		env := map[string]string{
 			"PGSSLMODE": "verify-full", "PGCHANNELBINDING": "require", "PGGSSENCMODE": "require",

@@ -12,8 +12,8 @@ import (
 
 // NotAllowedError means that no rule of the option "allow" matches a request.
 type NotAllowedError struct {
-	// Request is "METHOD PATH", cut to 10 and 200 bytes. The path is URL-escaped, and has neither
-	// the pass nor the query.
+	// Request is "METHOD PATH", with the method truncated to 10 bytes and the path to 200. The path
+	// is URL-escaped. It includes neither the job's proxy password nor the query string.
 	Request string
 }
 
@@ -21,15 +21,16 @@ func notAllowed(method, escapedPath string) error {
 	return &NotAllowedError{fmt.Sprintf("%.10s %.200s", method, escapedPath)}
 }
 
-// Error names the request and the next command.
+// Error returns a message that names the rejected request, and the command that shows the
+// upstream's rules.
 func (e *NotAllowedError) Error() string {
 	method, path, _ := strings.Cut(e.Request, " ")
 	return fmt.Sprintf("the upstream does not allow %s %q: see its option allow with `hizo upstream show`", method, path)
 }
 
-// preset is a named list of rules for the option "allow". It covers the ordinary use of one kind of
-// client, and omits the calls that return or create credentials, or that administer the service.
-// tools/connect/test_presets.py tests each preset with its client.
+// preset is a named list of rules for an upstream's "allow" option. It allows the ordinary requests
+// of one kind of client. It omits requests that return or create credentials, and requests that
+// administer the service. tools/connect/test_presets.py tests each preset with its client.
 type preset struct {
 	rules  []httpRule
 	except *regexp.Regexp // decoded paths that the preset does not allow although a rule matches; may be nil
@@ -70,7 +71,8 @@ func expand(text string) (rules []httpRule) {
 	return rules
 }
 
-// presets returns the presets by name. The opening request of a WebSocket is a GET.
+// presets returns the presets by name. Their GET rules also cover WebSockets, because a WebSocket
+// handshake is a GET request.
 var presets = sync.OnceValue(func() map[string]preset {
 	return map[string]preset{
 		// Source: the package anthropic 2.25.0. Managed agents are omitted, because their sessions
@@ -88,9 +90,12 @@ var presets = sync.OnceValue(func() map[string]preset {
 			{GET,PUT} REPO/{info/lfs,gitlab-lfs}/objects/**`,
 			"REPO", "{,/*,/*/*,/*/*/*,/*/*/*/*,/*/*/*/*/*}"))},
 
-		// Source: huggingface_hub 2.8.0. Spaces are read-only, because their code gets their secrets.
-		// Old repositories have no owner in their name, so the rule for /api/models/OWNER/NAME also
-		// matches /api/models/NAME/xet-read-token, which returns an access token.
+		// Source: huggingface_hub 2.8.0. Spaces are read-only, because code that is pushed to a
+		// Space can read the Space's secrets.
+		//
+		// Old repositories have no owner in their name. The rule for /api/models/OWNER/NAME would
+		// therefore also match /api/models/NAME/xet-read-token, which returns an access token and
+		// must be excluded.
 		"huggingface": {check: "/api/whoami-v2", rules: expand(`
 			GET {,/datasets,/spaces,/kernels}{/*,/*/*}/resolve/**
 			GET /api/resolve-cache/**
@@ -105,8 +110,8 @@ var presets = sync.OnceValue(func() map[string]preset {
 			except: regexp.MustCompile(`(?i)^/api(/[^/]+){2,3}/(xet-\w+-token|jwt)([^\w.-]|$)|` +
 				`^/api(/[^/]+){2}/(settings|secrets|user-access-request|super-squash)([^\w.-]|$)`)},
 
-		// Source: MLflow 3.18.2. The rules for experiments and registered models have one *, because
-		// older servers manage permissions one level below.
+		// Source: MLflow 3.18.2. The rules for experiments and registered models end in * instead
+		// of **, because older servers have their permission endpoints one path level deeper.
 		"mlflow": {check: "/api/2.0/mlflow/experiments/get?experiment_id=0", rules: expand(`
 			GET /{health,version,api/3.0/mlflow/server-info,api/3.0/mlflow/scorers/*}
 			* /api/2.0/mlflow/{experiments,runs,metrics,artifacts,registered-models,model-versions}/*
@@ -114,8 +119,9 @@ var presets = sync.OnceValue(func() map[string]preset {
 			* /api/3.0/mlflow/{traces,datasets}/**
 			POST /v1/traces`)},
 
-		// Source: the package openai 3.76.1. The upstream's URL may end before /v1. Agents are omitted
-		// for the same reason as Anthropic's. POST /realtime/sessions and its siblings return keys.
+		// Source: the package openai 3.76.1. The upstream's URL may or may not include /v1. Agents
+		// are omitted for the same reason as in the "anthropic" preset. POST /realtime/sessions and
+		// similar endpoints are omitted because they return API keys.
 		"openai": {check: "/models", rules: expand(`
 			GET {,/v1}/{models/**,realtime,realtime/translations}
 			POST {,/v1}/{completions,embeddings,moderations,images/*,realtime/calls/**}

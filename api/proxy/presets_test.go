@@ -5,7 +5,8 @@ import (
 	"testing"
 )
 
-// tools/connect/test_presets.py runs the clients. This test has the cases that need no client.
+// This test covers the cases that need no real client. tools/connect/test_presets.py tests the
+// presets with real clients.
 func TestPresets(t *testing.T) {
 	open := func(allow string) *httpAPI {
 		p, err := New("http", map[string]string{"url": "https://api.example", "allow": allow})

@@ -1,10 +1,13 @@
 // Package proxy implements the credential proxy's protocols. It logs in to a server on behalf of a
-// job and relays their traffic, so that the job uses a credential without ever seeing it.
+// job and relays the traffic between them, so that the job uses a credential without ever seeing
+// it.
 //
 // Jobs are untrusted, so only the options passed to New determine where the credential is sent. A
-// job authenticates to the proxy with a "pass", a random password that is valid for one run.
-// Messages call the proxy "the broker". docs/reference/proxy-protocols.md lists the options, and DESIGN.md
-// explains how to add a protocol.
+// job authenticates to the proxy with a "pass", a random password that is valid for one run of the
+// job. In user-facing messages, the proxy is called "the broker".
+//
+// docs/reference/proxy-protocols.md lists the options, and DESIGN.md explains how to add a
+// protocol.
 package proxy
 
 import (
@@ -32,8 +35,8 @@ type Protocol interface {
 	Local() Local
 	// URL returns the URL by which standard clients reach a TCP listener.
 	URL(Endpoint) string
-	// OtherURL returns the URL that a field such as name.ConnectJDBC selects, or "" if the protocol
-	// has no such field.
+	// OtherURL returns an alternative form of URL, such as a JDBC URL for the field
+	// name.ConnectJDBC. It returns "" if the protocol does not support the field.
 	OtherURL(field string, e Endpoint) string
 	// Serve serves one connection from a job until either side closes it or ctx is done. When Serve
 	// returns, conn is closed and all credentials are released. The error says why the job was not
@@ -55,7 +58,8 @@ type Endpoint struct {
 	Dir     string // directory that contains Local.Socket; empty for TCP
 	Address string // HOST:PORT, or the path of a Unix socket
 	Pass    string // the job's per-run password; empty if the listener requires none
-	// Getenv reads the job's environment, as far as it is known. It may be nil.
+	// Getenv looks up a variable in the job's environment, of which the proxy may know only a part.
+	// Getenv may be nil.
 	Getenv func(string) string
 }
 
@@ -76,11 +80,12 @@ type Source interface {
 	// upstream server has rejected a credential, the proxy passes it as the `rejected` argument to
 	// ask for a newer one. Error messages are shown to the job.
 	Acquire(ctx context.Context, rejected *Credential) (*Credential, error)
-	// Rejected is called when the upstream server has also rejected the newer credential from the
-	// second Acquire call.
+	// Rejected is called when the upstream server has rejected both the original credential and the
+	// newer one that Acquire returned for the retry.
 	Rejected()
-	// Withheld is called when the server has sent the credential, so that the job did not get the
-	// server's bytes. The text names the request and what the job got instead. It has no secret.
+	// Withheld is called when the proxy has masked or blocked a response because it contained the
+	// credential. `what` names the request and says what the job received instead. It contains no
+	// secret.
 	Withheld(what string)
 }
 

@@ -15,16 +15,17 @@ import (
 	"github.com/hizo/hizo/api/proxy/internal/redact"
 )
 
-// This file serves range requests (RFC 9110, section 14). A job could read a response that contains
-// the key in pieces that are too short to match. So every byte of a range that the job gets comes
-// from a response that also contains the bytes around that range.
+// This file serves range requests (RFC 9110, section 14). A job could try to extract the API key
+// from a response by requesting ranges that are each too short to be recognized as the key. To
+// prevent that, the proxy fetches each range with a margin on both sides and searches all of it. It
+// then forwards only the requested bytes.
 
 var (
 	// rangeHeaders select a range. Azure Storage prefers its own header to the standard one.
 	rangeHeaders = []string{"X-Ms-Range", "Range"}
-	// digestHeader matches the headers that servers compute from the bytes of one response's body.
-	// The digest of a short range would reveal its bytes. ETag stays: it is the same for
-	// all ranges (RFC 9110, section 15.3.7), and clients need it to detect that a file has changed.
+	// digestHeader matches the headers that contain a checksum of the response body. The checksum
+	// of a short range would reveal the range's bytes. ETag is not included: it is the same for all
+	// ranges (RFC 9110, section 15.3.7), and clients need it to detect that a file has changed.
 	digestHeader = regexp.MustCompile(
 		`(?i)^(Content-MD5|(Content-|Repr-)?Digest|X-Ms-Content-Crc64|X-Amz-Checksum-.*)$`)
 
@@ -36,7 +37,7 @@ var (
 	errRangeComplete = errors.New("the range is complete")
 )
 
-// unknownSize is the size of a file if the server does not state it.
+// unknownSize stands in for a file's size when the server does not report the size.
 const unknownSize = math.MaxInt64
 
 // span is a range of byte positions that includes both ends.
@@ -49,7 +50,7 @@ func (s span) widen(margin, size int64) span {
 	return span{max(0, s.first-margin), min(s.last, size-1-margin) + margin}
 }
 
-// part is a span of a file of the given size.
+// part is a byte range of a file, together with the file's total size.
 type part struct {
 	span
 	size int64
@@ -71,9 +72,9 @@ func number(digits string, otherwise int64) int64 {
 	return otherwise
 }
 
-// widenRange parses a Range header with one range. It returns the header with a margin on both
-// sides, and a function that gives the original range for a file's size. ok is false for any other
-// header.
+// widenRange parses a Range header and extends its range by `margin` bytes on both sides. It
+// returns the new header value, and a function that computes the originally requested range from
+// the file's size. ok is false if the header is not a single byte range.
 func widenRange(values []string, margin int64) (widened string, want func(size int64) span, ok bool) {
 	m := singleRange.FindStringSubmatch(strings.Join(values, ","))
 	if m == nil {
@@ -90,11 +91,12 @@ func widenRange(values []string, margin int64) (widened string, want func(size i
 	return widened, func(size int64) span { return span{first, min(last, size-1)} }, first <= last
 }
 
-// fetch sends the job's request, and returns the response that the job gets.
+// fetch sends the job's request to the server, and returns the response to forward to the job.
 //
-// A single range usually takes one request, for the widened range. In all other cases, the server's
-// response to the original request provides the status and the headers, and each of its ranges is
-// fetched again with a margin.
+// Each requested byte range must be fetched with a margin, so that it can be searched for the API
+// key. For a single range, one request for the widened range is usually enough. Otherwise fetch
+// takes the status and headers from the response to the original request, and fetches each range
+// again with a margin.
 func (x *exchange) fetch() (response, error) {
 	name := ""
 	for _, candidate := range rangeHeaders {
@@ -146,8 +148,8 @@ func (x *exchange) fetchRange(name, value string) (*http.Response, error) {
 	return x.roundTrip(&r)
 }
 
-// isPartial reports whether the response to a range request may hold ranges of bytes. Some APIs use
-// the same headers to page through items.
+// isPartial reports whether the response to a range request may contain byte ranges. The check is
+// needed because some APIs use the range headers for pagination instead.
 func (x *exchange) isPartial(resp *http.Response, name string) bool {
 	if resp.ContentLength == 0 { // Go's servers respond with 206 to a range at the end of an empty file
 		return false
@@ -158,8 +160,9 @@ func (x *exchange) isPartial(resp *http.Response, name string) bool {
 			mediaType(resp.Header) == "multipart/byteranges")
 }
 
-// needed returns the bytes that must be searched before the job gets the span `want`. Compressed
-// data can be searched only from its beginning.
+// needed returns the byte range that must be searched for the API key before the range `want` can
+// be forwarded to the job. For compressed data that is the whole file, because decompression must
+// start at the beginning.
 func (x *exchange) needed(resp *http.Response, want span, size int64) span {
 	if isCompressed(resp.Header) {
 		return span{0, size - 1}
@@ -167,13 +170,14 @@ func (x *exchange) needed(resp *http.Response, want span, size int64) span {
 	return want.widen(int64(x.scrub.Margin()), size)
 }
 
-// covers reports whether the job can get the span `want` from a response that holds `got`.
+// covers reports whether a response with the byte range `got` contains the range `want`, plus the
+// surrounding bytes that must be searched for the API key.
 func (x *exchange) covers(resp *http.Response, got part, want span) bool {
 	needed := x.needed(resp, want, got.size)
 	return want.length() > 0 && got.first <= needed.first && got.last >= needed.last
 }
 
-// narrow turns a response that holds `got` into the response for the span `want`.
+// narrow converts a response with the byte range `got` into a response with only the range `want`.
 func (x *exchange) narrow(resp *http.Response, got part, want span) response {
 	if want != got.span {
 		_, size, _ := strings.Cut(resp.Header.Get("Content-Range"), "/")
@@ -184,8 +188,8 @@ func (x *exchange) narrow(resp *http.Response, got part, want span) response {
 	return response{resp, func(to io.Writer) error { return x.copySpan(to, resp, got, want) }}
 }
 
-// copySpan copies the span `want` from a response that holds `got`. It fails if the key overlaps
-// it.
+// copySpan copies the byte range `want` from a response that contains the range `got`. It fails if
+// an occurrence of the API key overlaps `want`.
 func (x *exchange) copySpan(to io.Writer, resp *http.Response, got part, want span) (err error) {
 	at, compressed := got.first, isCompressed(resp.Header)
 	cut := writerFunc(func(b []byte) (int, error) {
@@ -196,7 +200,8 @@ func (x *exchange) copySpan(to io.Writer, resp *http.Response, got part, want sp
 				return 0, err
 			}
 		}
-		// Read a short rest to its end, so that the connection can be reused.
+		// Stop once the requested range has been copied. If the body is uncompressed and only a
+		// little of it remains, keep reading instead, so that the connection can be reused.
 		if at > want.last && (compressed || got.last-at > int64(len(bulkBuffer{}))) {
 			return 0, errRangeComplete
 		}
@@ -221,7 +226,8 @@ func (x *exchange) copySpan(to io.Writer, resp *http.Response, got part, want sp
 	return err
 }
 
-// refetch copies a part of the file that the response `original` describes, by another request.
+// refetch makes a new request for the byte range `want`, and copies that range to `to`. `original`
+// is the server's earlier response for the same file.
 func (x *exchange) refetch(to io.Writer, name string, original *http.Response, want part) error {
 	if !x.repeatable() {
 		return errRange

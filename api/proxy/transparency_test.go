@@ -86,7 +86,7 @@ func generateData(r *rand.Rand, size int) []byte {
 	return data
 }
 
-// describe returns what a client has received, or the error.
+// describe sends a request, and returns a textual description of the response or the error.
 func describe(client *http.Client, r *http.Request) string {
 	var out strings.Builder
 	resp, err := client.Transport.RoundTrip(r.WithContext(httptrace.WithClientTrace(r.Context(), &httptrace.ClientTrace{
@@ -118,13 +118,14 @@ func describe(client *http.Client, r *http.Request) string {
 	return out.String()
 }
 
-// generatedResponse serves the response for the request's X-Case. X-Request describes the request.
+// generatedResponse serves a pseudorandom response, using the request's X-Case header as the seed.
+// The X-Request response header describes the request that the server received.
 func generatedResponse(w http.ResponseWriter, in *http.Request) {
 	seed, _ := strconv.ParseUint(in.Header.Get("X-Case"), 10, 64)
 	r, header := rand.New(rand.NewPCG(seed, 2)), w.Header()
 	upload, _ := io.ReadAll(in.Body)
 	seen := in.Header.Clone()
-	// These are the documented differences in requests.
+	// Ignore the request headers that the proxy is documented to change.
 	for _, name := range []string{"Authorization", "Accept-Encoding", "Range", "Connection"} {
 		seen.Del(name)
 	}
@@ -153,7 +154,8 @@ func generatedResponse(w http.ResponseWriter, in *http.Request) {
 		header.Set("Content-Encoding", "bzip2")
 		body = decode64(bzip2Archive)
 	}
-	// For several ranges of an empty file, ServeContent writes invalid parts, which the proxy rejects.
+	// Don't use ServeContent for multiple ranges of an empty file. It would write invalid parts,
+	// which the proxy rejects.
 	if ranges := in.Header.Get("Range"); ranges != "" && r.IntN(8) > 0 &&
 		(len(body) > 0 || !strings.Contains(ranges, ",")) {
 		header.Set("Etag", `"v1"`)
@@ -262,9 +264,9 @@ func TestHTTPIsTransparent(t *testing.T) {
 	}
 }
 
-// Each piece of a stream arrives before the server sends the next, with or without line ends.
-// llama.cpp b9222 streams server-sent events; other model servers stream plain words or JSON
-// objects.
+// The proxy forwards each chunk of a streaming response before the server sends the next, even if
+// the chunk does not end in a newline. llama.cpp b9222 streams server-sent events. Other model
+// servers stream plain words or JSON objects.
 func TestStreamsAreNotDelayed(t *testing.T) {
 	received := make(chan struct{})
 	options := startAPI(t, true, func(w http.ResponseWriter, r *http.Request) {
@@ -307,8 +309,8 @@ func TestStreamsAreNotDelayed(t *testing.T) {
 	}
 }
 
-// Gitea 1.25.5 responds with 401 to an LFS request for a missing repository, although the key is
-// valid.
+// A 401 for one path must not be treated as a rejection of the API key. Gitea 1.25.5 responds with
+// 401 to an LFS request for a missing repository, even if the key is valid.
 func TestUnauthorizedPathIsNoRejectedLogin(t *testing.T) {
 	options := startAPI(t, false, func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path == "/v1/models/missing" {
@@ -321,8 +323,8 @@ func TestUnauthorizedPathIsNoRejectedLogin(t *testing.T) {
 	equal(t, "rejected logins", b.rejected.Load(), 0)
 }
 
-// A path has the same meaning for the server, even with bytes that the client should have escaped.
-// curl 7.88 sends such bytes as they are.
+// The proxy preserves %2F in a path, even if the path also has bytes that the client should have
+// escaped. curl 7.88 sends such bytes unescaped.
 func TestUnescapedBytesKeepEscapedSlashes(t *testing.T) {
 	options := startAPI(t, false, func(w http.ResponseWriter, r *http.Request) { io.WriteString(w, r.RequestURI) })
 	b := startBroker(t, build(t, "http", options), login("job", canary))

@@ -12,8 +12,9 @@ import (
 // look up the job's user ID in /etc/passwd, and fail in containers that have no such entry.
 const pgUser = "hizo"
 
-// pgVariables lists environment variables, each with the URL parameter that overrides it. host and
-// auth are the listener's IP address and its method of authentication.
+// pgVariables lists libpq environment variables, each with the URL parameter and value that
+// override it. `host` is the IP address of the proxy's listener, and `auth` is the listener's
+// authentication method.
 func pgVariables(host, auth string) []struct{ variable, parameter, value string } {
 	return []struct{ variable, parameter, value string }{
 		{"PGSSLMODE", "sslmode", "disable"},
@@ -28,9 +29,10 @@ func pgVariables(host, auth string) []struct{ variable, parameter, value string 
 	}
 }
 
-// pgOverrides returns the URL parameters that override those of the job's variables that keep libpq
-// and similar drivers from connecting to the proxy (PostgreSQL 18 manual, "Environment Variables").
-// The variables are not removed, because they protect the job's other connections.
+// pgOverrides returns the URL parameters that a job needs to connect to the proxy despite its PG*
+// environment variables. Some of those variables, such as PGSSLMODE, would make libpq and similar
+// drivers fail to connect (PostgreSQL 18 manual, "Environment Variables"). The variables are
+// overridden rather than unset, because they protect the job's other connections.
 func pgOverrides(e Endpoint) url.Values {
 	query := url.Values{}
 	if e.Getenv == nil {
@@ -53,8 +55,9 @@ func pgOverrides(e Endpoint) url.Values {
 	return query
 }
 
-// URL returns postgresql://hizo:PASS@HOST:PORT/DATABASE. It has no query, because no parameter is
-// accepted by all drivers, unless e.Getenv has a setting that must be overridden.
+// URL returns postgresql://hizo:PASS@HOST:PORT/DATABASE. It adds query parameters only if a
+// variable in the job's environment must be overridden, because there is no parameter that all
+// drivers accept.
 func (p *postgres) URL(e Endpoint) string { return p.portURL("postgresql", e, pgOverrides(e).Encode()) }
 
 func (p *postgres) portURL(scheme string, e Endpoint, query string) string {
@@ -70,9 +73,9 @@ func (p *postgres) OtherURL(field string, e Endpoint) string {
 	libpq.Set("sslmode", "disable")
 	switch driver, named := strings.CutPrefix(field, name.ConnectDriverPrefix); {
 	case field == name.ConnectSocketURL:
-		// Spaces become %20, because libpq does not decode "+". The port is explicit, or libpq
-		// would use PGPORT. The user is a parameter, because connectorx and sqlx reject a user
-		// before an empty host.
+		// Encode spaces as %20, because libpq does not decode "+". Set the port explicitly, because
+		// libpq would otherwise use PGPORT. Pass the user as a query parameter, because connectorx
+		// and sqlx reject a URL that has a user but an empty host.
 		dir := strings.NewReplacer("%2F", "/", "+", "%20").Replace(url.QueryEscape(e.Dir))
 		u := url.URL{
 			Scheme: "postgresql", Path: "/" + p.databases[0],
@@ -80,13 +83,15 @@ func (p *postgres) OtherURL(field string, e Endpoint) string {
 		}
 		return u.String()
 	case field == name.ConnectJDBC:
-		// With assumeMinServerVersion, pgjdbc sends application_name in its startup message, where
-		// the proxy adds the run's ID. Otherwise pgjdbc overwrites the name after the login.
+		// assumeMinServerVersion makes pgjdbc send application_name in its startup message, so the
+		// proxy can add the ID of the job's run to that name. Without it, pgjdbc sets the name
+		// after login, which overwrites the ID.
 		return "jdbc:postgresql://" + e.Address + "/" + url.QueryEscape(p.databases[0]) +
 			"?user=" + pgUser + "&password=" + e.Pass + "&assumeMinServerVersion=9.4"
 	case !named:
 		return ""
-	// SQLAlchemy passes parameters to the driver as keyword arguments. These override PGSSLMODE.
+	// SQLAlchemy passes URL parameters to the driver as keyword arguments. The parameters chosen
+	// below override PGSSLMODE.
 	case strings.HasPrefix(driver, "psycopg"):
 		if libpq.Has("sslrootcert") {
 			libpq.Set("sslrootcert", "unused") // SQLAlchemy drops an empty parameter
@@ -98,8 +103,9 @@ func (p *postgres) OtherURL(field string, e Endpoint) string {
 	return p.portURL(field, e, "")
 }
 
-// OtherURL returns the URL that has the pass as its password. Package managers remove a password
-// before they store a URL, and also send it when they follow a link that begins with "/".
+// OtherURL returns, for the field name.ConnectBasicURL, a URL with the job's proxy password in its
+// userinfo. This form suits package managers. They strip the userinfo password before they store a
+// URL, and they still send it when they follow a link that begins with "/".
 func (*httpAPI) OtherURL(field string, e Endpoint) string {
 	if field != name.ConnectBasicURL {
 		return ""

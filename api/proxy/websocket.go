@@ -31,8 +31,9 @@ func isWebSocket(header http.Header) bool {
 	return httpguts.HeaderValuesContainsToken(header["Upgrade"], "websocket")
 }
 
-// allowsWebSocket reports whether a job can open a WebSocket at a path where GET is allowed. A
-// WebSocket can also change data, so a rule such as "GET /**" is not enough.
+// allowsWebSocket reports whether a job may open a WebSocket at a path for which GET is already
+// allowed. Unlike a normal GET, a WebSocket can change data, so a broad rule such as "GET /**" is
+// enough only if POST is also allowed at that path.
 func (h *httpAPI) allowsWebSocket(path string) bool {
 	rules, broad := slices.Clone(h.rules), false
 	for _, p := range h.presets {
@@ -62,7 +63,7 @@ func (x *exchange) relayWebSocket(resp *http.Response) error {
 		return err
 	}
 	x.started = true
-	// Errors of a bufio.Writer are returned by Flush.
+	// Write errors can be ignored here, because bufio.Writer returns them again from Flush.
 	_, _ = job.WriteString("HTTP/1.1 101 Switching Protocols\r\n")
 	_ = header.Write(job)
 	_, _ = job.WriteString("\r\n")
@@ -88,9 +89,10 @@ func (x *exchange) relayWebSocket(resp *http.Response) error {
 	return err
 }
 
-// wsRelay copies frames from the server to the job. It searches whole messages, because the key can
-// span several frames. The key is masked in text and control frames. In a binary message, which may
-// be stored data, it ends the connection.
+// wsRelay copies WebSocket frames from the server to the job. It searches whole messages for the
+// API key, because the key can span several frames. In text and control frames, it masks the key.
+// If a binary message contains the key, it closes the connection instead, because masking could
+// corrupt stored data.
 type wsRelay struct {
 	*exchange
 	from *bufio.Reader
@@ -114,7 +116,8 @@ func (r *wsRelay) relay() error {
 	}
 }
 
-// nextDataFrame reads the header of the next data frame, and forwards control frames before it.
+// nextDataFrame reads the header of the next data frame. It forwards any control frames that
+// precede that frame.
 func (r *wsRelay) nextDataFrame() error {
 	for {
 		var head [10]byte
@@ -165,9 +168,9 @@ func (r *wsRelay) Read(b []byte) (n int, err error) {
 	return n, err
 }
 
-// copyMessage copies the message whose first frame header has been read. A message of one frame
-// stays one frame. The others are fragmented anew, as RFC 6455, section 5.4 allows an intermediary
-// to do.
+// copyMessage copies one message to the job. The header of the message's first frame must already
+// have been read. A single-frame message stays a single frame. A multi-frame message may be split
+// at different points, which RFC 6455, section 5.4 allows.
 func (r *wsRelay) copyMessage() error {
 	opcode, found := r.first&wsOpcode, r.withhold
 	if r.masked = false; opcode == wsText {

@@ -23,8 +23,8 @@ func frame(first byte, payload string) string {
 }
 
 // realtime.connect() and responses.connect() of openai 3.76.1 open a WebSocket at the base URL, and
-// offer compression (openai/resources/realtime/realtime.py). The test server returns the job's
-// bytes, with the key in place of a placeholder of the same length.
+// offer compression (openai/resources/realtime/realtime.py). The test server echoes the job's
+// bytes, but replaces a placeholder with the API key, which has the same length.
 func TestWebSocket(t *testing.T) {
 	head, tail, masked := strings.Repeat("A", 13), strings.Repeat("B", 13), strings.Repeat("*", len(canary))
 	options := startAPI(t, true, func(w http.ResponseWriter, r *http.Request) {

@@ -24,8 +24,8 @@ func decode64(text string) []byte {
 	return data
 }
 
-// request returns as much of a response as arrives. The error is nil only for a complete 2xx
-// response.
+// request sends an HTTP request, and returns the headers and as much of the body as it receives.
+// The error is nil only for a complete 2xx response.
 func request(t *testing.T, method, url string, header ...string) (http.Header, []byte, error) {
 	r, err := http.NewRequestWithContext(t.Context(), method, url, nil)
 	must(t, err)
@@ -45,8 +45,9 @@ func request(t *testing.T, method, url string, header ...string) (http.Header, [
 	return resp.Header, body, err
 }
 
-// A tokenizer's vocabulary contains words that are also used as passwords. Masking them would
-// corrupt the file unnoticed, as in ansible/ansible#68400.
+// A download can contain the API key by coincidence. For example, a tokenizer's vocabulary has
+// words that are also used as passwords. The proxy must not silently mask them, because that would
+// corrupt the file, as in ansible/ansible#68400.
 func TestWithholdingIsNeverSilent(t *testing.T) {
 	const file = `{"password":2,"passwords":3}`
 	options := startAPI(t, false, func(w http.ResponseWriter, r *http.Request) {
@@ -99,8 +100,8 @@ func TestWithholdingIsNeverSilent(t *testing.T) {
 	}
 }
 
-// In HTTP/1.0, closing the connection would mark the regular end of the body (RFC 1945, section
-// 7.2.2).
+// The proxy must reset an HTTP/1.0 connection when a download fails. A normal close would look like
+// the end of a complete body (RFC 1945, section 7.2.2).
 func TestFailedDownloadResetsHTTP10(t *testing.T) {
 	options := startAPI(t, false, func(w http.ResponseWriter, r *http.Request) {
 		w.(http.Flusher).Flush()
@@ -113,7 +114,8 @@ func TestFailedDownloadResetsHTTP10(t *testing.T) {
 	equal(t, "the client sees an error", err != nil, true)
 }
 
-// A job gets no byte of the key by any range, and gets every range beside the key.
+// No range request returns any byte of the API key. Every range that does not overlap the key is
+// served.
 func TestRangesRevealNoKey(t *testing.T) {
 	file := strings.Repeat(".", 350) + canary + strings.Repeat(".", 350)
 	first, last := 350, 350+len(canary)-1
@@ -159,8 +161,8 @@ func TestRangesRevealNoKey(t *testing.T) {
 	}
 }
 
-// A job cannot decode any part of the key from the bytes that it gets, whatever the server
-// compresses with, and wherever its blocks end.
+// The compressed bytes that a job receives never decode to any part of the API key. This holds for
+// every compression format, and wherever the block boundaries fall.
 func TestCompressionRevealsNoKey(t *testing.T) {
 	type stored struct {
 		coding string
@@ -279,7 +281,8 @@ func TestKeyInAnyHeaderOrParameter(t *testing.T) {
 		says(t, got, c.want)
 		equal(t, "the server gets the pass", strings.Contains(got, pass), false)
 	}
-	// The broker's cleanup searches the responses, errors and reports for the key.
+	// When the test ends, the test broker checks that the key appeared in no response, error or
+	// report.
 	p := build(t, "http", options, "auth", "query:key", "check", "/malformed")
 	b := startBroker(t, p, login("job", canary))
 	says(t, raw(t, b, "GET /malformed", bearer), "key=****")
@@ -304,8 +307,9 @@ func TestRemovedRequestHeaders(t *testing.T) {
 	}
 }
 
-// Gson writes "=" as \u003d, System.Text.Json writes "+" as \u002B, and urllib.parse.quote of
-// Python 3.11 escapes both but keeps "/". Servers take the charset of a response from Accept.
+// A key must be masked however a server escapes it. Gson writes "=" as \u003d, and System.Text.Json
+// writes "+" as \u002B. Python 3.11's urllib.parse.quote escapes both characters but keeps "/". The
+// charset can vary too, because servers choose it from the Accept header.
 func TestEscapedKeysAreMasked(t *testing.T) {
 	for _, key := range []string{"Ab3+xY9/kLm2Qw8rT5vZ1nC7pD4=", "/b3+xY9&kLm2Qw8%T5v", "3f2a9c0e7b1d4a68"} {
 		scrub := redact.New([]byte(key))
@@ -342,8 +346,8 @@ func TestEscapedKeysAreMasked(t *testing.T) {
 	}
 }
 
-// Azure Blob Storage sends the Content-MD5 of a range (REST API, "Get Blob"). For one byte, that
-// reveals the byte.
+// Range responses must not carry checksum headers. Azure Blob Storage sends the Content-MD5 of a
+// range (REST API, "Get Blob"), and the checksum of a one-byte range reveals that byte.
 func TestRangesHaveNoDigests(t *testing.T) {
 	options := startAPI(t, true, func(w http.ResponseWriter, r *http.Request) {
 		for _, name := range []string{"Content-MD5", "Digest", "X-Amz-Checksum-Crc32"} {
@@ -367,7 +371,8 @@ func TestRangesHaveNoDigests(t *testing.T) {
 	}
 }
 
-// curl 7.88 with --http1.0 takes the end of a Unix socket's stream for the end of the body.
+// HTTP/1.0 is rejected on a Unix socket because a client could not detect a truncated body. curl
+// 7.88 with --http1.0 treats the end of the stream as the normal end of the body.
 func TestUnixSocketRejectsHTTP10(t *testing.T) {
 	p := build(t, "http", startAPI(t, false, func(http.ResponseWriter, *http.Request) {}))
 	b := startBroker(t, p, login("job", canary))

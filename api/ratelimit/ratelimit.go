@@ -1,6 +1,6 @@
-// Package ratelimit holds the rate limits of API requests: per principal for authenticated calls,
-// and per network and account for logins and other unauthenticated calls. It also limits how many
-// audit records rejected calls can cause.
+// Package ratelimit implements the rate limits of API requests. Authenticated calls are limited per
+// principal. Logins and other unauthenticated calls are limited per network and per account. The
+// package also limits the number of audit records that are written for rejected calls.
 //
 // Package gate applies these limits to every call. The token buckets come from transport/limit,
 // which also limits connections, memory and CPU time. Each node keeps its own buckets, in memory.
@@ -27,10 +27,11 @@ type Config struct {
 	Principal limit.Rate // requests per principal
 	Vault     limit.Rate // requests of a delegated vault with a quota of 100%
 	Self      limit.Rate // requests per principal for actions that need no permission
-	// denials per principal that get their own audit record; further denials are only counted
+	// Denials limits how many of a principal's denied calls get their own audit record. Further
+	// denied calls only increment a counter.
 	Denials limit.Rate
-	// Unprivileged limits the audit records of a principal that has no role and has not used a
-	// permission for an hour. It applies in addition to Self and Denials.
+	// Unprivileged limits the rate of audit records for a principal that has no role and has not
+	// used any permission in the last hour. It applies in addition to Self and Denials.
 	Unprivileged limit.Rate
 	Logins       limit.Rate          // successful logins and job starts per principal
 	Anonymous    limit.LimiterConfig // unauthenticated requests, including failed logins
@@ -80,8 +81,8 @@ type Limiter struct {
 	vaults     map[string]*rate.Limiter // one for each delegated vault that has had a request
 }
 
-// New returns a Limiter whose token buckets are full. A part of each overall limit is reserved for
-// the known networks, which are those with a recent login.
+// New returns a Limiter whose token buckets are full. Part of each node-wide limit is reserved for
+// the networks in `known`, from which a client has recently logged in.
 func New(c Config, known *limit.KnownNetworks) *Limiter {
 	c = c.WithDefaults()
 	return &Limiter{
@@ -112,7 +113,7 @@ func (l *Limiter) AllowLogin(addr netip.Addr, account string) (*Login, error) {
 	return &Login{limiter: l, charged: v}, errorOf(v)
 }
 
-// Login is a login attempt. It is rate limited as a failed login until Prove is called.
+// Login is a login attempt. The rate limiter treats it as a failed login until Prove is called.
 type Login struct {
 	limiter *Limiter
 	charged limit.Verdict
@@ -122,9 +123,9 @@ type Login struct {
 // with every rejected attempt.
 const maxLoginBackoff = 30 * time.Second
 
-// Prove records that the login's credential is valid. The login then counts against the principal's
-// rate limit instead of the address's. It still counts against the account's limit on password
-// attempts. Call Prove at most once.
+// Prove records that the login's credential is valid. It refunds the attempt to the rate limit of
+// the client's address, and charges the principal's rate limit instead. The account's limit on
+// password attempts is not refunded. Call Prove at most once.
 func (l *Login) Prove(principal string, now time.Time) error {
 	l.limiter.logins.Refund(l.charged)
 	p := l.limiter.Principal(principal)
@@ -161,15 +162,15 @@ func (l *Limiter) MayAuditFailedLogin(addr netip.Addr) bool {
 // unauthenticated calls.
 func (l *Limiter) MayAuditAnonymous() bool { return l.anonymousRecords.Allow() }
 
-// Drain returns the attempts that AllowUnauthenticated, AllowLogin and AllowCeremony have rejected
-// since the last Drain.
+// Drain returns summaries of the calls that AllowUnauthenticated, AllowLogin and AllowCeremony have
+// rejected since the previous call to Drain.
 func (l *Limiter) Drain() (unauthenticated, logins, ceremonies []limit.Flood) {
 	return l.unauthenticated.Drain(), l.logins.Drain(), l.ceremonies.Drain()
 }
 
-// AllowVaultRequest counts one request against a delegated vault's part of Config.Vault. The quota
-// is in percent. A job cannot take the last tenth of the burst, so that the vault's people can still
-// act while its jobs use the whole rate.
+// AllowVaultRequest charges one request to the rate limit of a delegated vault. That limit is
+// `quota` percent of Config.Vault. The last tenth of the burst is reserved for human users, so that
+// they can still make requests while the vault's jobs use up the whole rate.
 func (l *Limiter) AllowVaultRequest(vault string, quota uint32, job bool, now time.Time) error {
 	perSecond := rate.Every(l.config.Vault.Every) * rate.Limit(quota) / 100
 	burst := max(1, l.config.Vault.Burst*int(quota)/100)
@@ -192,8 +193,10 @@ func (l *Limiter) AllowVaultRequest(vault string, quota uint32, job bool, now ti
 // Principal holds the rate limits of one user or workload. All its tokens share them.
 type Principal struct {
 	requests, self, denials, logins *rate.Limiter
-	// Two buckets of Config.Unprivileged: for the records of single calls, and for records that
-	// count rejected calls. With one bucket, the calls would leave no token for the counts.
+	// records and counts are token buckets with the rate Config.Unprivileged. `records` limits the
+	// audit records of individual calls. `counts` limits the summary records that report how many
+	// calls were rejected. They are separate, so that individual records cannot use up the tokens
+	// for the summaries.
 	records, counts *rate.Limiter
 	privilegedUntil atomic.Int64 // Unix time in seconds until which these two do not apply
 
@@ -227,25 +230,28 @@ func (p *Principal) AllowRequest(now time.Time) error { return take(p.requests, 
 // limit. Without that limit, even a principal that has no role could flood the audit log.
 func (p *Principal) AllowSelfService(now time.Time) error { return p.allowRecords(p.self, now, 1) }
 
-// AllowDenial counts the n audit records of a denied or failed call against the principal's rate
-// limit. If it returns an error, the caller must not write those records, and only counts the call.
+// AllowDenial charges the n audit records of a denied or failed call to the principal's rate limit.
+// If it returns an error, the caller must not write those records. It should only add the call to
+// the count of rejected calls.
 func (p *Principal) AllowDenial(now time.Time, n int) error { return p.allowRecords(p.denials, now, n) }
 
-// MayAuditCount reports whether another record that counts the principal's rejected calls may be
-// written now.
+// MayAuditCount reports whether the rate limit allows another summary audit record, which reports
+// how many of the principal's calls were rejected.
 func (p *Principal) MayAuditCount(now time.Time) bool {
 	return p.isPrivileged(now) || p.counts.AllowN(now, 1)
 }
 
 // MarkPrivileged exempts the principal from Config.Unprivileged for an hour. Call it when the
-// principal has a role or uses a permission: it can then write many more records anyway, and its
-// jobs may need many renewals and logouts.
+// principal has a role or uses a permission. The stricter limit would be pointless for that
+// principal, which can cause many more audit records anyway. Its jobs may also need many token
+// renewals and logouts.
 func (p *Principal) MarkPrivileged(now time.Time) { p.privilegedUntil.Store(now.Add(time.Hour).Unix()) }
 
 func (p *Principal) isPrivileged(now time.Time) bool { return now.Unix() < p.privilegedUntil.Load() }
 
-// allowRecords charges n audit records to a bucket, and to p.records if that applies. One token is
-// enough; the rest becomes a debt.
+// allowRecords charges n audit records to `bucket`, and also to p.records if the principal is
+// unprivileged. It succeeds if each bucket has at least one token, even if charging n makes the
+// balance negative.
 func (p *Principal) allowRecords(bucket *rate.Limiter, now time.Time, n int) error {
 	buckets := []*rate.Limiter{bucket, p.records}
 	if p.isPrivileged(now) {

@@ -7,8 +7,9 @@ import (
 	"github.com/hizo/hizo/transport/limit"
 )
 
-// With the default rates, a principal that tries every kind of record each second for a day, and
-// whose last use of a permission was an hour before, adds fewer than 28,000 records to the log.
+// With the default rates, an unprivileged principal adds fewer than 28,000 audit records per day.
+// The principal in this test last used a permission an hour before the start, and tries to cause
+// every kind of record once per second.
 func TestRecordsOfAnUnprivilegedPrincipalPerDay(t *testing.T) {
 	p, begin := New(Config{}, limit.NewKnownNetworks(nil)).Principal("user/bob"), time.Now()
 	p.MarkPrivileged(begin.Add(-time.Hour))

@@ -1,4 +1,5 @@
-// Package requestid generates the IDs that make a retried change take effect once.
+// Package requestid generates request IDs, which are idempotency keys: a change that is retried
+// with the same ID takes effect only once.
 package requestid
 
 import (
@@ -10,8 +11,9 @@ import (
 
 // New returns a UUIDv7 (RFC 9562, section 5.7) with the current time, as 36 characters.
 //
-// It does not use uuid.NewV7, whose timestamps never go back within a process. After a clock that
-// was ahead has been corrected, the cluster would reject those IDs as coming from the future.
+// It does not use uuid.NewV7, whose timestamps never decrease within a process. If the system clock
+// was ahead and is then corrected, NewV7 would keep producing future timestamps, and the cluster
+// would reject those IDs.
 func New() string {
 	id := uuid.New()
 	var now [8]byte

@@ -59,10 +59,10 @@ func (u *unauthenticatedLimits) slotsFor(method string) *limit.Slots {
 	return u.calls
 }
 
-// admission tracks the resources that one call holds. Every call starts by taking a concurrency
-// slot. An unauthenticated call keeps the slot until it finishes or times out. An authenticated
-// call releases the slot once its request has arrived. Authenticated streams then count against a
-// separate limit on open streams.
+// admission tracks the resources that one call holds. Every call first takes a slot in a limit on
+// concurrent calls. An unauthenticated call keeps that slot until it finishes or times out. An
+// authenticated call releases the slot once its request has arrived. An authenticated stream is
+// then charged to a separate limit on open streams.
 type admission struct {
 	client  limit.Client
 	account gate.Account // set if authenticated is true
@@ -74,8 +74,8 @@ type admission struct {
 	cancel  context.CancelCauseFunc
 	stop    func(why string) func() // returns a function that cancels the call and counts the rejection
 	timer   *time.Timer             // cancels the call on timeout
-	// unwatch stops the automatic release of the slot at the end of the call. It is set only for
-	// gRPC.
+	// unwatch cancels the context.AfterFunc callback that releases the call's concurrency slot when
+	// the call ends. It is set only for gRPC calls.
 	unwatch func() bool
 
 	readTimeout time.Duration // Limits.RequestReadTimeout
@@ -108,8 +108,8 @@ func admissionOf(ctx context.Context) (*admission, bool) {
 // small request.
 const callSize = 16 << 10
 
-// admitGRPC admits a gRPC call. The call may never reach its handler, so the slot is released when
-// the call's context ends.
+// admitGRPC runs admission control on a gRPC call. An admitted call may never reach its handler, so
+// its concurrency slot is released when the call's context ends.
 func (s *Server) admitGRPC(stream context.Context, call *tap.Info) (context.Context, error) {
 	ctx, a, err := s.admit(stream, call.FullMethodName, call.Header, func() {})
 	if err == nil {
@@ -215,8 +215,8 @@ func (a *admission) finish() {
 	a.held, a.finished = nil, true
 }
 
-// requestArrived is called when a request has been read completely. It returns an error if it had
-// to cancel the call.
+// requestArrived is called when a request has been read completely. If admission control now
+// rejects the call, requestArrived cancels it and returns an error.
 func (s *Server) requestArrived(ctx context.Context, a *admission) error {
 	switch {
 	case a.authenticated:
@@ -231,15 +231,17 @@ func (s *Server) requestArrived(ctx context.Context, a *admission) error {
 		a.timing = true
 		a.timer.Reset(s.limits.UnauthenticatedCallTimeout)
 		if a.ceremony {
-			// release the slot, so that a new client cannot cancel this call by evicting it
+			// Release the concurrency slot. While the call holds the slot, a new client could evict
+			// it and so cancel the call.
 			a.slot.Release()
 		}
 	}
 	return nil
 }
 
-// tokenAccepted treats a call as authenticated after it was admitted as unauthenticated. This is
-// needed if the token's login was replicated to this node only after the call began.
+// tokenAccepted upgrades a call that was admitted as unauthenticated, after its token has turned
+// out to be valid. That happens if the login that created the token was replicated to this node
+// only after the call began.
 func (s *Server) tokenAccepted(ctx context.Context) {
 	if a, ok := admissionOf(ctx); ok && !a.health {
 		s.knownNetworks.Add(gate.ClientAddr(ctx))
@@ -248,8 +250,9 @@ func (s *Server) tokenAccepted(ctx context.Context) {
 	}
 }
 
-// admitStream takes one of the principal's stream slots. It also cancels the stream when the
-// caller's token becomes invalid, in case the handler does not notice that itself.
+// admitStream charges a stream to the principal's limit on open streams. It also arranges for the
+// stream to be canceled when the caller's token becomes invalid, in case the handler does not
+// notice that itself.
 func (s *Server) admitStream(ctx context.Context, a *admission) error {
 	if a.streams == nil {
 		return nil

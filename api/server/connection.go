@@ -17,12 +17,12 @@ import (
 	"github.com/hizo/hizo/transport/limit"
 )
 
-// This file limits what a connection holds outside of its calls: a connection slot, and the memory
-// of responses that the client has not read. If the client never reads a response, only closing the
-// connection frees that memory.
+// This file limits the resources that a connection uses apart from its calls: its slot in the limit
+// on open connections, and the memory for responses that the client has not read. If the client
+// never reads a response, only closing the connection frees that memory.
 
-// newClientConn returns a connection that is closed after Limits.UnauthenticatedConnectionTimeout,
-// unless a client from its network has authenticated by then.
+// newClientConn wraps an accepted connection. After Limits.UnauthenticatedConnectionTimeout, the
+// connection is closed if no client from the same network has authenticated.
 func (s *Server) newClientConn(conn net.Conn) *clientConn {
 	c := &clientConn{Conn: conn}
 	c.open, c.end = context.WithCancel(context.Background())
@@ -35,7 +35,7 @@ func (s *Server) newClientConn(conn net.Conn) *clientConn {
 	return c
 }
 
-// clientConn is a client's connection, which a call can close.
+// clientConn is a connection from a client. A call that runs on the connection can close it.
 type clientConn struct {
 	net.Conn
 	open context.Context // canceled by Close
@@ -70,7 +70,8 @@ func (c *clientConn) Read(p []byte) (int, error) {
 	return n, nil
 }
 
-// turnOf returns the handshake queue slot of a call's connection, or nil.
+// turnOf returns the place that a call's connection holds in the TLS handshake queue, or nil if it
+// has none.
 func turnOf(ctx context.Context) *turn {
 	if c, ok := ctx.Value(connKey{}).(*clientConn); ok {
 		return c.turn
@@ -154,7 +155,8 @@ func (o *outgoing) Put(b *[]byte) {
 	}
 }
 
-// begin starts the timer after which a response of the given size in bytes counts as unread.
+// begin starts a timer for a response of `size` bytes. If the response is still unsent after
+// unreadAfter, it is charged to the memory limit for unread responses.
 func (o *outgoing) begin(size int) {
 	o.timer = time.AfterFunc(unreadAfter, func() { o.holdSlot(callSize+size, o.sent) })
 }

@@ -18,7 +18,8 @@ const (
 	elementSize = 512
 	// rawElementSize is the memory reserved for each element of a web form or a Vault API request,
 	// in bytes. It is less than elementSize, because most of those elements are never decoded. Keep
-	// it small enough that any secret up to Limits.Value fits in a principal's memory quota.
+	// it small enough that a request with a secret of the maximum size (Limits.Value) fits in a
+	// principal's memory quota.
 	rawElementSize = 64
 	// maxHeaderLines limits the number of header lines in an HTTP request, so that their memory
 	// stays within callSize.

@@ -17,8 +17,8 @@ import (
 	"github.com/hizo/hizo/transport/limit"
 )
 
-// repeat returns a request in which the last field of path has n elements that are as short as
-// possible.
+// repeat returns an encoded request in which one list or map field has n elements of minimal size.
+// `path` is the chain of nested fields that leads to that field.
 func repeat(path []protoreflect.FieldDescriptor, n int, json bool) []byte {
 	field := path[0]
 	switch {

@@ -27,8 +27,8 @@ import (
 
 // route says how the requests to a path are served.
 type route struct {
-	// RPC method whose concurrency and size limits apply to this route. If it is empty, requests
-	// are limited to Limits.Small bytes.
+	// method is the RPC method whose concurrency and size limits apply to this route. If it is
+	// empty, requests are limited to Limits.Small bytes.
 	method  string
 	vault   bool // tokens and errors use the format of Vault's API
 	web     bool // the token is a cookie, and errors are plain text
@@ -44,7 +44,7 @@ func (s *Server) routeOf(r *http.Request) route {
 		return to
 	}
 	// A path with anything before "/v1/" is invalid. Route it to the Vault API anyway, because a
-	// Vault client would take the 404 below for a missing secret.
+	// Vault client would interpret the 404 below as "secret not found".
 	if strings.Contains(path, "/v1/") {
 		return s.vaultRoute(path)
 	}
@@ -146,8 +146,8 @@ func (x *exchange) run(r *http.Request, to route) (err error) {
 	if err := admitHeaders(r); err != nil {
 		return err
 	}
-	// Do not wait for the body: the client of a bidirectional stream, such as gRPC reflection, ends
-	// it only after a response.
+	// Reject an unknown path without waiting for the body. The client of a bidirectional stream,
+	// such as gRPC reflection, does not finish its request body until it has received a response.
 	if to.unknown && r.ProtoMajor == 2 {
 		to.serve(x, r)
 		return nil
@@ -222,8 +222,8 @@ func tooLarge(most int) error {
 		"the request has more than the %d bytes that this call accepts: send less", most)
 }
 
-// readBody reads the request body up to the given number of bytes, unless admission control cancels
-// the call. Even with an error, it returns the bytes read so far.
+// readBody reads at most `most` bytes of the request body. It stops early if admission control
+// cancels the call. Even with an error, it returns the bytes read so far.
 func (x *exchange) readBody(r *http.Request, most int) (body []byte, err error) {
 	if r.ContentLength > int64(most) {
 		return nil, tooLarge(most)
@@ -325,9 +325,9 @@ func (x *exchange) Flush() {
 	}
 }
 
-// endStream passes the rest of an HTTP/2 response to net/http without flushing it. net/http then
-// sends the data and the end-of-stream flag together, after the handler has returned. Flushing
-// would cost an extra frame for that flag.
+// endStream passes the rest of an HTTP/2 response to net/http without flushing it. After the
+// handler returns, net/http sends the data and the END_STREAM flag in one frame. With a flush, the
+// flag would need a frame of its own.
 func (x *exchange) endStream() {
 	//nolint:staticcheck // The request's context ends with the handler. Only this channel tells when the stream has ended.
 	ended := x.w.(http.CloseNotifier).CloseNotify()
@@ -376,7 +376,8 @@ func (x *exchange) reject(status int, err error) {
 	_ = x.s.connectErrors.Write(x, &http.Request{}, connectError(context.Background(), err))
 }
 
-// requireMethod reports whether the request has this HTTP method, and rejects it otherwise.
+// requireMethod reports whether the request's HTTP method is `verb`. If not, it responds with
+// status 405.
 func (x *exchange) requireMethod(r *http.Request, verb string) bool {
 	if r.Method != verb {
 		x.Header().Set("Allow", verb)

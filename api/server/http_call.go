@@ -52,7 +52,7 @@ type httpCall struct {
 	s      *Server
 	decode func(context.Context, proto.Message) error // decodes the HTTP request into the request message
 	header func(key, value string)                    // adds a header to the response
-	// called when a watch has been accepted (see request.NotifyWatchStarted); may be nil
+	// begun, if not nil, is called when a watch has been accepted. See request.NotifyWatchStarted.
 	begun func()
 }
 

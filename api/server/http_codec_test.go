@@ -13,8 +13,9 @@ import (
 	"github.com/hizo/hizo/api/internal/request"
 )
 
-// Every bytes field of a request must be one of two kinds. Either only programs generate its
-// content, or it rejects plain text and has a companion field that accepts text.
+// A user must not be able to send plain text in a bytes field by mistake. Every bytes field of a
+// request must therefore either hold only machine-generated content, or reject plain text and have
+// a companion field that accepts text.
 func TestNoRequestTakesTextForBytes(t *testing.T) {
 	madeByPrograms := []string{
 		"continuation", "clientKey", "codeHash", "code", "rootsPem", "executionKey", "csr",

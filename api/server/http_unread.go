@@ -27,8 +27,8 @@ func (a pendingResponse) isDone() bool {
 	}
 }
 
-// trackResponse starts tracking a response. If the response is not sent within unreadAfter, it
-// counts against the memory limit for unread responses.
+// trackResponse starts tracking a pending response. If the response is still unsent after
+// unreadAfter, it is charged to the memory limit for unread responses.
 func (c *clientConn) trackResponse(a pendingResponse) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -38,8 +38,8 @@ func (c *clientConn) trackResponse(a pendingResponse) {
 	c.pending = append(slices.DeleteFunc(c.pending, pendingResponse.isDone), a)
 }
 
-// holdUnread runs periodically. Responses that were already pending at the previous run are counted
-// against the memory limit for unread responses.
+// holdUnread runs periodically. It charges each response that has been pending since its previous
+// invocation to the memory limit for unread responses.
 func (c *clientConn) holdUnread() {
 	c.mu.Lock()
 	defer c.mu.Unlock()

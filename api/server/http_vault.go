@@ -15,8 +15,8 @@ import (
 
 // This file routes requests to the Vault-compatible API (Config.Vault).
 
-// noVaultRoute tells a Vault client why it is not served. The status is 400, because clients take
-// 404 for a missing secret.
+// noVaultRoute returns a route that rejects a Vault client's request with the message `why`. It
+// uses status 400, because Vault clients interpret 404 as "secret not found".
 func noVaultRoute(why string) route {
 	return route{vault: true, serve: func(x *exchange, _ *http.Request) {
 		writeVaultError(x, status.Error(codes.InvalidArgument, why))

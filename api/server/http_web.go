@@ -34,8 +34,8 @@ type WebConfig struct {
 	// Certificate is called for each TLS handshake. If it is nil, the port serves plain HTTP, to
 	// loopback clients only.
 	Certificate func() (*tls.Certificate, error)
-	// ReloadFailed reports whether the last call of Certificate could not use the certificate's
-	// file. It may be nil.
+	// ReloadFailed reports whether the most recent call to Certificate failed to load the
+	// certificate file. ReloadFailed may be nil.
 	ReloadFailed func() bool
 	// Handler returns the HTTP handler for all paths of the web UI. Requests reach that handler
 	// after admission control, with their bodies already in memory.
@@ -182,8 +182,8 @@ func writeWebError(x *exchange, err error) {
 	fmt.Fprintln(x, st.Message())
 }
 
-// webConn is a localConn whose calls do not inherit the request's token, so that only the web UI
-// decides when the session cookie is used.
+// webConn is a localConn that does not pass the HTTP request's token on to its calls. The web UI's
+// handler alone decides which calls are authenticated with the session cookie.
 type webConn localConn
 
 // Invoke implements grpc.ClientConnInterface.

@@ -12,8 +12,8 @@ import (
 )
 
 // While the cluster has no leader, calls wait for an election instead of failing. An election takes
-// less than a second, and failing would make clients poll every node. A waiting call has not
-// changed any state yet.
+// less than a second, and failing would make clients poll every node. Calls wait before they change
+// any state.
 
 // servedWithoutLeader reports whether every node can serve the method locally, without a leader.
 func servedWithoutLeader(method string) bool {
@@ -26,9 +26,9 @@ func servedWithoutLeader(method string) bool {
 	return !strings.HasPrefix(method, "/hizo.")
 }
 
-// waitForLeaderIfNeeded waits for a leader before a call's handler starts. A handler may wipe its
-// request, so it cannot be retried after an election. If the wait times out, the handler runs and
-// returns the "no leader" error. A sealed node does not wait.
+// waitForLeaderIfNeeded waits for a leader before a call's handler starts. The wait must come
+// first: a handler may wipe its request, so it cannot be run again after an election. If the wait
+// times out, the handler runs and returns the "no leader" error. A sealed node does not wait.
 func (s *Server) waitForLeaderIfNeeded(ctx context.Context, method string) {
 	if servedWithoutLeader(method) || s.node.TermBegun() {
 		return

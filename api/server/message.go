@@ -32,8 +32,9 @@ type incoming interface {
 	Read(n int) (mem.BufferSlice, error)
 }
 
-// readChunkSize is how many bytes are read at a time. It is small to limit memory use: a client may
-// send each byte in its own frame, and an incomplete chunk then takes 50 times its size in memory.
+// readChunkSize is how many bytes of a request are read at a time. It is small to limit memory use.
+// A client may send each byte in its own HTTP/2 frame, and buffering those frames until the chunk
+// is complete takes 50 times the chunk's size.
 const readChunkSize = 256
 
 // receive reads one request message of a call into m. If the `single` argument is true, it fails if
@@ -47,7 +48,8 @@ func (s *Server) receive(ctx context.Context, m any, single bool) error {
 			err = nil
 		}
 	}
-	// a client error, so convert it to an error that is not logged
+	// A truncated message is the client's fault. Convert the error to a status error, which is not
+	// logged.
 	if single && errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
 		err = status.Error(codes.Internal, "the call ended before its message was complete")
 	}
@@ -112,16 +114,17 @@ func (s *Server) read(ctx context.Context, m any) error {
 	return nil
 }
 
-// authenticateLarge rejects a request larger than callSize unless its sender is authenticated. All
-// methods that accept large requests need a login. If admission control did not recognize the
-// token, WhoAmI checks it again, because this node may not have known about a recent login.
+// authenticateLarge checks that the sender of a request larger than callSize is authenticated,
+// because all methods that accept large requests require a login. If admission control did not
+// recognize the token, authenticateLarge checks it again by calling WhoAmI. The token may come from
+// a recent login that this node had not yet learned about.
 func (s *Server) authenticateLarge(ctx context.Context, a *admission, method string) error {
 	if a.authenticated || !request.IsLarge(method) {
 		return nil
 	}
 	if p, ok := peer.FromContext(ctx); ok {
-		// Omit LocalAddr, which turns off the tracking of unread responses. The WhoAmI response is
-		// never sent to the client.
+		// Remove LocalAddr from the peer, so that the WhoAmI response is not tracked as an unread
+		// response. It is never sent to the client.
 		ctx = peer.NewContext(ctx, &peer.Peer{Addr: p.Addr})
 	}
 	_, err := hizov1.NewAuthServiceClient(localConn{s}).WhoAmI(ctx, &hizov1.WhoAmIRequest{})
@@ -165,8 +168,9 @@ type readingStream struct {
 // RecvMsg implements grpc.ServerStream.
 func (r *readingStream) RecvMsg(m any) error { return r.s.receive(r.Context(), m, r.single) }
 
-// SendMsg waits until the previous message was sent, so a stream has at most one unread message.
-// That message counts against the limit on unread responses, even after the stream has ended.
+// SendMsg waits until the previous message has been sent, so a stream has at most one message that
+// the client has not read. That message is charged to the memory limit for unread responses, even
+// after the stream has ended.
 func (r *readingStream) SendMsg(m any) error {
 	if r.last != nil {
 		select {

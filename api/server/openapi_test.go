@@ -99,7 +99,8 @@ func TestMethodsPage(t *testing.T) {
 	testenv.CheckPage(t, "../../docs/reference/http-methods.md", page, *update)
 }
 
-// Enumerations must match the lists in the code, where the code has such a list.
+// The enums in openapi.json must match the corresponding lists in the Go code, where such lists
+// exist.
 func TestEnumerationsAreComplete(t *testing.T) {
 	doc := readJSON[document](t, must(os.ReadFile("openapi.json")))
 	var actions, conditions []string
@@ -124,8 +125,9 @@ func TestEnumerationsAreComplete(t *testing.T) {
 	}
 }
 
-// schemathesis 4.32.5 sends negative numbers unless a schema has a minimum, whatever its format
-// says (observed). TestRequestMarks_Slow checks the other constraints.
+// Every unsigned field in the OpenAPI schema must declare a minimum. Without one, schemathesis
+// 4.32.5 was observed to send negative numbers, even for an unsigned format. TestRequestMarks_Slow
+// checks the other constraints.
 func TestUnsignedNumbersHaveAMinimum(t *testing.T) {
 	unsigned := 0
 	for message, m := range readJSON[document](t, must(os.ReadFile("openapi.json"))).Components.Schemas {
@@ -144,16 +146,18 @@ func TestUnsignedNumbersHaveAMinimum(t *testing.T) {
 
 // marks is the content of testdata/requests.json.
 type marks struct {
-	// Values holds well-formed values by MESSAGE.FIELD or by FIELD. All other strings are "x".
+	// Values holds valid sample values for request fields, keyed by MESSAGE.FIELD or by FIELD.
+	// String fields that are not listed get the value "x".
 	Values object
-	// Extra holds, by method, the fields that a request needs because of a rule that no mark
-	// expresses, such as "set one of these fields".
+	// Extra holds additional fields that a valid request needs, keyed by method. It covers rules
+	// that the schema's annotations cannot express, such as "set one of these fields".
 	Extra map[string]object
 	// Skip lists the methods that this test cannot call, with the reason.
 	Skip map[string]string
 	// StillInvalid lists the methods that reject even a complete request in this test, with the reason.
 	StillInvalid map[string]string
-	// Reasons lists the violations that the server rejects with another error reason than INVALID.
+	// Reasons lists the schema violations that the server rejects with an error reason other than
+	// INVALID.
 	Reasons map[string]string
 
 	schemas map[string]*schema
@@ -181,8 +185,8 @@ func (m marks) sample(message, field string, s *schema) any {
 	return "x"
 }
 
-// violate breaks each mark in a request and its nested messages in turn. It calls `check` while the
-// mark is broken.
+// violate breaks the schema constraints of a request and its nested messages, one at a time. For
+// each constraint, it modifies `value` to violate the constraint and calls `check`.
 func (m marks) violate(s *schema, value any, check func(violation string)) {
 	if list, ok := value.([]any); ok {
 		m.violate(s.Items, list[0], check)

@@ -86,9 +86,9 @@ func tlsInfo(conn *tls.Conn) credentials.TLSInfo {
 	}}
 }
 
-// SetDeadline does nothing on a connection that net/http serves. gRPC calls SetDeadline to clear
-// the deadline after the handshake, which would cancel net/http's header timeout. net/http is not
-// affected, because it calls only SetReadDeadline and SetWriteDeadline.
+// SetDeadline does nothing if net/http serves the connection. Otherwise gRPC, which calls
+// SetDeadline to clear the deadline after the handshake, would cancel net/http's header timeout.
+// net/http's own deadlines still work, because it uses only SetReadDeadline and SetWriteDeadline.
 func (c *clientConn) SetDeadline(t time.Time) error {
 	if c.http {
 		return nil
@@ -143,9 +143,9 @@ func newHTTPServer(l *request.Limits, handle http.HandlerFunc) *httpServer {
 		DisableGeneralOptionsHandler: true, // the "OPTIONS *" handler would bypass admission control
 		// Discard net/http's error log: an attacker could flood it, and its lines quote requests.
 		ErrorLog: log.New(io.Discard, "", 0),
-		// WriteTimeout keeps a client from holding memory by not reading net/http's own responses
-		// to malformed requests. For all other requests, the handler below clears the deadline, so
-		// that watch streams can stay open.
+		// net/http responds to malformed requests itself. WriteTimeout stops a client from tying up
+		// memory by never reading those responses. For all other requests, the handler below clears
+		// the deadline, so that watch streams can stay open.
 		WriteTimeout: 2 * unreadAfter,
 		HTTP2: &http.HTTP2Config{
 			MaxConcurrentStreams: int(l.Streams), MaxReadFrameSize: 16 << 10,

@@ -8,11 +8,13 @@ import (
 
 // This file lets a node and its clients tell a slow peer from a dead one.
 
-// progressBytes is how much of a request must arrive within each Limits.RequestReadTimeout.
+// progressBytes is the minimum number of request bytes that must arrive within each
+// Limits.RequestReadTimeout for the read timeout to be extended.
 const progressBytes = 16 << 10
 
-// received counts n more bytes of the request. An authenticated client gets more time as long as it
-// keeps sending, so that a large request can arrive over a slow network.
+// received records that n more bytes of the request have arrived. For an authenticated client, it
+// resets the read timeout after every progressBytes, so that a large request can arrive over a slow
+// network.
 func (a *admission) received(n int) {
 	if a.arrived += n; a.arrived >= progressBytes && a.authenticated && a.timer.Stop() {
 		a.arrived = 0
@@ -32,12 +34,14 @@ func (b countedBody) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// Interim responses are sent at this interval, and at most this often for one request.
+// interimInterval is the time between "100 Continue" responses. maxInterim is the maximum number of
+// them for one request.
 const interimInterval, maxInterim = 2 * time.Second, 60
 
-// sendInterimResponses tells a job that the node is still working on its request, until the caller
-// calls the returned function. HTTP/1.1 has no pings, so it sends "100 Continue" (RFC 9110, section
-// 15.2). Python's http.client would mistake any other interim status for the final one.
+// sendInterimResponses periodically tells a job that the node is still working on its request,
+// until `stop` is called. HTTP/1.1 has no pings, so it sends "100 Continue" (RFC 9110, section
+// 15.2). No other 1xx status works, because Python's http.client would treat it as the final
+// status.
 func (c *clientConn) sendInterimResponses() (stop func()) {
 	var mu sync.Mutex
 	var timer *time.Timer

@@ -19,19 +19,21 @@ import (
 	"github.com/hizo/hizo/transport/limit"
 )
 
-// This file limits how many new connections are served at once: each waits in a queue for its turn.
-// Go's scheduler has no priorities, so thousands of concurrent TLS handshakes would delay Raft's
-// heartbeats until the leader lost leadership.
+// This file queues new connections, to limit how many start at once. Go's scheduler has no
+// priorities, so thousands of concurrent TLS handshakes would delay Raft's heartbeats until the
+// leader lost leadership.
 //
 // A connection joins a queue only after its TLS ClientHello has arrived, so a client that sends
-// nothing cannot block others. A turn lasts until the connection's first call has finished. Time
-// spent in the queue does not count against the handshake timeout.
+// nothing cannot block others. When the connection leaves the queue, its "turn" begins: it counts
+// as a starting connection until its first call has finished. Time spent in the queue does not
+// count against the handshake timeout.
 
-// Time limits for the phases of a connection's turn. If a connection exceeds a limit, it stays
-// open, but the next connection in the queue gets its turn.
+// Time limits for the phases of a connection's startup (see the type turn). A connection that
+// exceeds a limit stays open, but the next connection in the queue is allowed to start.
 const (
 	turnHandshake = 500 * time.Millisecond // from leaving the queue to the end of the TLS handshake
-	// from the end of the handshake to the first call, which may never come
+	// turnIdle is the time allowed between the end of the handshake and the first call. It is
+	// needed because a client may never make a call.
 	turnIdle = 100 * time.Millisecond
 	turnCall = time.Second // from the start of the first call to its end
 )
@@ -39,30 +41,31 @@ const (
 // maxHello is how many bytes of a ClientHello a waiting connection may hold in memory.
 const maxHello = 8 << 10
 
-// A job that waits in a queue periodically gets a notice that this node is alive. In a long queue,
-// notices are sent in larger and less frequent batches, which limits the queue to about 1,000
-// writes per second.
+// While a job's connection waits in a queue, the node periodically sends it a keepalive notice. If
+// the queue is long, the node writes less often and sends several notices in each write. This
+// limits the queue to about 1,000 writes per second.
 const (
 	waitersPerNotice = 400
 	maxNotices       = int(hizov1.MaxQueueNoticeTime / hizov1.QueueNoticeTime)
 )
 
-// turnsPerCPU is the default number of connections of one queue that start at the same time.
+// turnsPerCPU is the default limit, per CPU, on how many connections from one queue may be starting
+// at the same time.
 const turnsPerCPU = 16
 
-// acceptBatch is how many connections are accepted before other goroutines get to run.
+// acceptBatch is how many connections the accept loop accepts before it yields to other goroutines.
 const acceptBatch = 64
 
 // connQueues holds the connections that have not begun their handshake.
 type connQueues struct {
 	waiting *limit.Slots
-	// Each class of connection has its own queue. Operators and health probes therefore never wait
-	// behind a burst of jobs. Networks with a recent login never wait behind an attack from many
-	// other addresses.
+	// byClass holds a separate queue for each class of connection. Operators and health probes
+	// therefore never wait behind a burst of jobs. Clients from networks with a recent login never
+	// wait behind an attack from many other addresses.
 	byClass map[connClass]*limit.Queue
-	// pacers throttle the reads of each class, so that a burst cannot delay Raft heartbeats. The
-	// queues are not enough for that, because they limit only a connection's handshake and first
-	// call.
+	// pacers throttle reads from the connections of each class, so that a burst of requests cannot
+	// delay Raft heartbeats. The queues alone cannot prevent that, because they limit only a
+	// connection's handshake and first call.
 	pacers map[connClass]*limit.Pacer
 }
 
@@ -92,7 +95,7 @@ func waitingLimit(l *request.Limits) int {
 	return min(l.Queued, max(256, int(min(files.Cur, 1<<30))-l.Connections-reserved))
 }
 
-// length returns the number of connections that wait for their turn.
+// length returns the total number of connections that are waiting in the queues.
 func (q connQueues) length() (n int) {
 	for _, queue := range q.byClass {
 		n += queue.Waiting()
@@ -100,8 +103,8 @@ func (q connQueues) length() (n int) {
 	return n
 }
 
-// queuedListener accepts connections immediately, but its Accept method returns a connection only
-// when that connection's turn has come.
+// queuedListener accepts TCP connections immediately and puts them in the handshake queue. Its
+// Accept method returns a connection only after the queue has admitted it.
 type queuedListener struct {
 	net.Listener
 	s        *Server
@@ -166,8 +169,8 @@ func (l *queuedListener) Close() error {
 	return l.Listener.Close()
 }
 
-// awaitTurn reads the ClientHello, and waits for the connection's turn. It returns nil if the
-// connection must be closed.
+// awaitTurn reads the TLS ClientHello, and waits until the handshake queue admits the connection.
+// It returns nil if the connection must be closed.
 func (l *queuedListener) awaitTurn(conn net.Conn) *clientConn {
 	s, addr := l.s, limit.AddrOf(conn.RemoteAddr())
 	ctx, cancel := context.WithCancel(l.open)
@@ -221,9 +224,9 @@ func readHello(conn net.Conn) ([]byte, error) {
 	return hello, err
 }
 
-// waitForAdmission waits for the connection's turn. It returns false if ctx ends or the client
-// disconnects first. If the `notify` argument is true, it periodically tells the waiting client
-// that this node is alive.
+// waitForAdmission waits until the handshake queue admits the connection. It returns false if ctx
+// ends or the client disconnects first. If `notify` is true, it periodically sends the waiting
+// client a keepalive notice.
 func (s *Server) waitForAdmission(
 	ctx context.Context, queue *limit.Queue, ticket *limit.Ticket, conn net.Conn, notify bool,
 ) bool {
@@ -236,8 +239,9 @@ func (s *Server) waitForAdmission(
 		}
 		var next <-chan time.Time
 		if notify {
-			// Stop sending notices if there has been no leader for longer than an election takes.
-			// The client then tries another node.
+			// Send keepalive notices only if the cluster has a leader now or had one at the
+			// previous check. If the cluster has no leader for longer than an election takes, the
+			// notices stop and the client tries another node.
 			_, hasLeader := s.node.Leader()
 			notices := min(1+queue.Waiting()/waitersPerNotice, maxNotices)
 			if hasLeader || hadLeader {
@@ -245,7 +249,8 @@ func (s *Server) waitForAdmission(
 					return false
 				}
 			}
-			// Send the next notices before the client expects them, to allow for delays.
+			// Schedule the next keepalive notices 20% earlier than the client expects them, to
+			// allow for delays.
 			hadLeader, next = hasLeader, time.After(time.Duration(notices)*hizov1.QueueNoticeTime*4/5)
 		}
 		select {
@@ -257,8 +262,9 @@ func (s *Server) waitForAdmission(
 	}
 }
 
-// turn is the period in which a connection that has left the queue performs its TLS handshake and
-// first call. The methods do nothing on a nil or finished turn.
+// turn is a connection's permit to perform its TLS handshake and first call after it has left the
+// handshake queue. Ending the turn admits the next connection. All methods do nothing if the turn
+// is nil or has ended.
 type turn struct {
 	leave  func()      // admits the next connection
 	timer  *time.Timer // ends the turn
@@ -266,15 +272,17 @@ type turn struct {
 	over   atomic.Bool // set by the end method, so that the connection's later calls need not lock the queue
 }
 
-// allow resets the turn's timer, so that the turn ends after the duration d.
+// allow resets the timer, so that the connection's permit expires after d and the next queued
+// connection can start.
 func (t *turn) allow(d time.Duration) {
 	if t != nil && !t.over.Load() && t.timer.Stop() {
 		t.timer.Reset(d)
 	}
 }
 
-// beginCall allows time for the connection's first call. Further calls do not extend the turn, or a
-// client could hold it forever.
+// beginCall gives the connection's first call up to turnCall to finish before the next queued
+// connection is admitted. Later calls do not reset the timer, because a client could otherwise
+// block the queue forever.
 func (t *turn) beginCall() {
 	if t != nil && !t.over.Load() && !t.called.Swap(true) {
 		t.allow(turnCall)

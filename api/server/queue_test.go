@@ -9,7 +9,8 @@ import (
 	"github.com/hizo/hizo/transport/limit"
 )
 
-// Some calls never finish, such as those to an unknown method.
+// A connection must not block the handshake queue with calls that never finish, such as calls to an
+// unknown method.
 func TestCallsCannotHoldATurn(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		queue, who := limit.NewQueue(1), limit.Network(netip.MustParseAddr("192.0.2.1"))

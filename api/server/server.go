@@ -50,14 +50,14 @@ type Config struct {
 	// calls Register once.
 	Register func(grpc.ServiceRegistrar, Environment)
 
-	// Vault returns the handler of the Vault-compatible API under /v1/. If Vault is nil, that API
-	// is disabled. Requests reach the handler after admission control, with their bodies in memory.
+	// Vault, if not nil, enables the Vault-compatible API. It returns the handler for the paths
+	// under /v1/. Requests reach the handler after admission control, with their bodies in memory.
 	// If reading a body fails with a gRPC status error, the handler should return that error to the
 	// client.
 	//
 	// Vault's argument is an in-process connection to this node's gRPC methods. Each call on that
 	// connection must use the context of the current HTTP request. The gRPC method sees the
-	// context's outgoing metadata, with the HTTP request's token as the default token.
+	// context's outgoing metadata. If that metadata has no token, the HTTP request's token is used.
 	Vault func(grpc.ClientConnInterface) http.Handler
 
 	Web *WebConfig // nil disables the web UI

@@ -53,7 +53,8 @@ func (h TestHooks) Methods() (names []string) {
 	return names
 }
 
-// Streams returns the full names of all streaming methods, also of health checks and reflection.
+// Streams returns the full names of all streaming methods, including those of the health and
+// reflection services.
 func (h TestHooks) Streams() (names []string) {
 	for service, info := range h.s.grpc.GetServiceInfo() {
 		for _, m := range info.Methods {
@@ -65,7 +66,8 @@ func (h TestHooks) Streams() (names []string) {
 	return names
 }
 
-// UnauthenticatedSlots returns the number of slots that unauthenticated calls and health checks hold.
+// UnauthenticatedSlots returns the number of concurrency slots that are in use by unauthenticated
+// calls and by health checks.
 func (h TestHooks) UnauthenticatedSlots() int {
 	return h.s.unauthenticated.calls.Used() + h.s.unauthenticated.health.Used()
 }

@@ -25,9 +25,10 @@ func (s *Server) tlsConfig() *tls.Config {
 	}
 }
 
-// verifyClient accepts client certificates from the cluster's own CA, and X.509-SVIDs of a known
-// trust domain. An SVID's chain is verified later, by the leader at login. A follower or a sealed
-// node cannot do that, because it cannot authenticate its stored trust bundle.
+// verifyClient accepts client certificates from the cluster's own CA, and SPIFFE certificates
+// (X.509-SVIDs) from a known trust domain. It does not verify an SVID's chain; the leader does that
+// at login. A follower or a sealed node can't verify the chain, because it cannot check that its
+// stored trust bundle is authentic.
 func (s *Server) verifyClient(c tls.ConnectionState) error {
 	if len(c.PeerCertificates) == 0 {
 		return nil

@@ -16,7 +16,7 @@ import (
 )
 
 // logins maps an authentication method to the function that serves it. The `user` argument is the
-// rest of the path, which only userpass has.
+// part of the path after "login/". Only the userpass method uses it.
 var logins = map[string]func(h *handler, ctx context.Context, user string, body wire.Body) (*hizov1.LoginResponse, error){
 	"userpass": (*handler).byPassword, "approle": (*handler).bySecretID, "jwt": (*handler).byJWT,
 	"cert": (*handler).byCertificate,
@@ -32,7 +32,8 @@ func (h *handler) login(ctx context.Context, r wire.Request) (*wire.Response, er
 	switch {
 	case !strings.Contains("/"+rest+"/", "/login/"):
 		return nil, unsupported(r)
-	// If the action is not "login", the mount name contains a slash.
+	// An action other than "login" means that the mount name contains a slash, which is not
+	// supported.
 	case action != "login", logins[method] == nil, user != "" && method != "userpass":
 		return nil, noLogin()
 	}
@@ -138,8 +139,9 @@ func (h *handler) token(ctx context.Context, r wire.Request) (*wire.Response, er
 		return nil, err
 	}
 	token := wire.TokenOf(r.HTTP)
-	// The request targets the token in its body, so authenticate with that token. This grants
-	// nothing new, because the caller already knows the token.
+	// Without "-self", the request acts on the token in its body. Check the caller's own token
+	// first, and then authenticate with the token from the body. This grants nothing new, because
+	// the caller already knows that token.
 	if !self {
 		if _, err := h.auth.WhoAmI(ctx, &hizov1.WhoAmIRequest{}); err != nil {
 			return nil, err

@@ -8,7 +8,8 @@ import (
 )
 
 // Clients discard the message of a 404: the Vault 2.0.1 CLI prints "No value found", and
-// pydantic-settings-vault 2.1.1 uses the field's default. So only a missing secret may get a 404.
+// pydantic-settings-vault 2.1.1 uses the field's default. So the API must return 404 only for a
+// missing secret.
 func testOnlySecretsAreMissing(t *testing.T, _ *apitest.Cluster, alice caller) {
 	for _, path := range strings.Fields(`database/creds/ro transit/keys/k transit/config pki/cert/ca cubbyhole/a
 		identity/entity/name/a@b absent/data/a absent/kv/metadata/a Team_KV/data/a ml/subkeys/a ml/kv/subkeys/a
@@ -51,9 +52,9 @@ func testOtherMounts(_ *testing.T, c *apitest.Cluster, alice caller) {
 	alice.want("GET team/config", 400, "team/data/config")
 }
 
-// The Vault 2.0.1 CLI appends its argument to the mount that the lookup of -mount returns, and
-// `vault read` and `vault delete` send their path unchanged (observed). hvac 2.4.0 reads a mount's
-// settings at MOUNT/config.
+// The Vault 2.0.1 CLI looks up the value of -mount, and appends its path argument to the mount that
+// the server returns. `vault read` and `vault delete` send their path unchanged (observed). hvac
+// 2.4.0 reads a mount's settings at MOUNT/config.
 func testAmbiguousPaths(_ *testing.T, c *apitest.Cluster, alice caller) {
 	c.Vault("two")
 	for _, path := range strings.Fields("kv m m/metadata m/data m/destroy x/db x/data/db x/metadata/db app/config") {
@@ -69,7 +70,8 @@ func testAmbiguousPaths(_ *testing.T, c *apitest.Cluster, alice caller) {
 	} {
 		alice.want(line, 400, "ambiguous")
 	}
-	// This caller cannot see whether the other secret exists, and must not learn it.
+	// This caller may not check whether the secret with the conflicting path exists, so the
+	// responses must not reveal that.
 	narrow := alice.as(c.User("carol", "SecurityEngineer").Token)
 	c.Workload("ml/unused", `forbid(principal == Hizo::User::"carol", action == Hizo::Action::"versions",
 		resource in Hizo::Vault::"two") when { resource.path like "*/*" };`)
@@ -92,8 +94,8 @@ func testAmbiguousPaths(_ *testing.T, c *apitest.Cluster, alice caller) {
 	alice.want("GET two/app/config", 200)
 }
 
-// After each apply, Terraform's Vault provider 5.9.0 plans a change for a setting that it reads back
-// differently (observed with vault_kv_secret_backend_v2).
+// If a setting reads back differently from how it was written, Terraform's Vault provider 5.9.0
+// plans a change after every apply (observed with vault_kv_secret_backend_v2).
 func testSettingsAreReadBack(_ *testing.T, c *apitest.Cluster, alice caller) {
 	c.Put("ml", "settings", "k", "v")
 	alice = alice.with("Content-Type", "application/merge-patch+json")

@@ -33,7 +33,8 @@ func TestLargeUnauthenticatedBodyIsNotDecoded(t *testing.T) {
 	}
 }
 
-// hugeVault lists 30,000 secrets, which would take too long to store.
+// hugeVault is a fake connection that lists 30,000 secrets. Storing that many in a real cluster
+// would take too long.
 type hugeVault struct {
 	grpc.ClientConnInterface
 	listed int

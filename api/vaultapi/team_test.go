@@ -118,7 +118,8 @@ func TestEveryRouteKeepsToItsScope(t *testing.T) {
 		return strings.NewReplacer("{v}", vault, "{s}", secret, "{id}", id.GetSecretId(), "{jwt}", jwt).Replace(line)
 	}
 
-	// foreign returns what the members of the team get for requests with the other team's names.
+	// foreign sends requests that name the other team's objects, as each member of this team. It
+	// returns the responses.
 	foreign := func() map[string]string {
 		responses := map[string]string{}
 		for route, r := range routeScopes {
@@ -169,7 +170,7 @@ func TestEveryRouteKeepsToItsScope(t *testing.T) {
 		t.Error("the other team's secrets have changed")
 	}
 
-	// Each request is valid, because it succeeds with the team's own names.
+	// Check that each request is well-formed: it must succeed when it names the team's own objects.
 	for route, r := range routeScopes {
 		as, line := alice.as(lena.Token), request(r.line, "mine", secretOf(route))
 		switch {

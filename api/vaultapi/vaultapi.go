@@ -23,9 +23,9 @@ import (
 type Options struct {
 	// JWTMounts are additional mount names for auth/jwt, such as "gitlab" for auth/gitlab/login.
 	JWTMounts []string
-	// Redirect reports whether a follower responds with a 307 to the leader, instead of a 503, to
-	// requests on the given local address. Use it for ports that do not forward connections to the
-	// leader. If Redirect is nil, followers never redirect.
+	// Redirect reports whether a follower should redirect requests that arrive on the local address
+	// `at`. A redirect is a 307 to the leader, and replaces the usual 503. Use it for ports that do
+	// not forward connections to the leader. If Redirect is nil, followers never redirect.
 	Redirect func(at net.Addr) bool
 }
 
@@ -33,8 +33,8 @@ type Options struct {
 func New(conn grpc.ClientConnInterface) http.Handler { return Options{}.New(conn) }
 
 // New returns the handler for the paths below /v1/. The handler passes each HTTP request's context
-// to its RPCs, and conn must use that context to act as the HTTP client. The caller must limit the
-// size and the read time of request bodies.
+// to its RPCs. conn must use that context to make each RPC on behalf of the HTTP client. The caller
+// must limit the size and the read time of request bodies.
 func (o Options) New(conn grpc.ClientConnInterface) http.Handler {
 	return &handler{
 		jwtMounts: append([]string{"jwt", "kubernetes"}, o.JWTMounts...), redirect: o.Redirect,
@@ -84,8 +84,9 @@ var sysRoutes = map[string]func(*handler, context.Context, http.ResponseWriter, 
 	"GET sys/mounts": (*handler).mounts, "POST sys/capabilities-self": (*handler).capabilities,
 }
 
-// serve writes the response, or returns an error. Add a new route to sysRoutes, tokenActions, logins
-// or package kv, from which the isolation test gets the list of routes.
+// serve writes the response, or returns an error. New routes must be added to sysRoutes,
+// tokenActions, logins or package kv, because the team isolation test reads the list of routes from
+// there.
 func (h *handler) serve(ctx context.Context, w http.ResponseWriter, r wire.Request) error {
 	part := h.kv.Serve
 	switch serve := sysRoutes[r.Verb+" "+r.Path]; {

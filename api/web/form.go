@@ -63,7 +63,7 @@ func (r *request) writeReply(out reply) {
 	clear(b)
 }
 
-// action registers the handler of a form.
+// action registers `a` as the handler for POST requests that submit a form to path.
 func (h *handler) action(path string, a action) {
 	h.handleRaw("POST "+path, func(_ http.ResponseWriter, r *request) error {
 		r.unattended = a.public

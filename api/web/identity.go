@@ -56,8 +56,8 @@ type exposedSecret struct {
 }
 
 // Begun reports whether the secret's rotation is in progress or has failed. For a disabled
-// identity, the form preselects only these secrets, so that resubmitting it does not start unwanted
-// rotations.
+// identity, the form preselects only the secrets for which Begun is true. Resubmitting the form
+// then starts no unwanted rotations.
 func (s exposedSecret) Begun() bool {
 	return s.Rotation != nil && (s.Rotation.Stage != "idle" || s.Rotation.Failure != "")
 }

@@ -15,11 +15,13 @@ import (
 
 const (
 	minPause = time.Second // minimum time between two renders of a screen
-	// maxPause is how often an open screen is rendered again if the store does not change. This
-	// detects changes outside the replicated state, such as a node becoming unreachable.
+	// maxPause is the interval at which an open screen is rendered again while the store is
+	// unchanged. These renders pick up changes outside the replicated state, such as a node
+	// becoming unreachable.
 	maxPause = 3 * time.Second
 	// backoffFactor limits the load from slow screens. The pause after a render is backoffFactor
-	// times as long as the render took, including any wait for a render slot.
+	// times the duration of the render. That duration includes any time spent waiting for other
+	// renders (see maxRenders).
 	backoffFactor = 20
 	maxBackoff    = 10 * time.Second // upper limit of the pause computed with backoffFactor
 	heartbeat     = 10 * time.Second // keepalive interval; the script reconnects if a stream is idle for much longer

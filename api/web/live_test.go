@@ -234,9 +234,9 @@ func TestALiveScreenLeavesOneRecordAndEnds(t *testing.T) {
 	}
 }
 
-// The login page is public, so its handler never looks at the session. But if an event stream of
-// that page carries a user's cookie, the stream still counts against that user's limit, and is
-// closed when the user is disabled.
+// The login page is public, so its handler ignores the session. An event stream of that page may
+// still carry a user's cookie. Such a stream is charged to that user's limit, and is closed when
+// the user is disabled.
 func TestStreamsOfTheLoginPageAreBoundedAndEnd(t *testing.T) {
 	t.Parallel()
 	s := startSite(t, nil, func(c *api.Config) { c.Limits.WebRequests, c.Limits.TokenCheck = 6, 10*time.Millisecond })

@@ -61,7 +61,8 @@ type logRecord struct{ *hizov1.AuditRecord }
 
 func (r logRecord) Unix() int64 { return r.TimeUnixMs / 1000 }
 
-// Result returns "ok", or the reason why the request had no effect.
+// Result returns "ok" if the audited request succeeded. Otherwise it returns the reason why the
+// request had no effect.
 func (r logRecord) Result() string {
 	if r.Decision == "allowed" {
 		return r.Outcome
@@ -133,7 +134,8 @@ func sequenceOf(r *request, field string) (uint64, error) {
 
 type recordView struct {
 	Record logRecord
-	// additional actions logged with this record, such as each secret given to a starting job
+	// Parts lists the additional actions that were logged in this record, such as each secret that
+	// a job received when it started.
 	Parts []audit.Part
 	// proof that the record is in the audit log, as JSON; empty until a signed checkpoint covers
 	// the record

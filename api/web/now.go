@@ -18,8 +18,8 @@ const nowPipelines = 12
 type nowView struct {
 	*hizov1.GetOverviewResponse
 	Lines []nowLine
-	// time of the overview in Unix seconds; rounded down to the minute to avoid needless live
-	// updates
+	// Looked is the time at which the overview was computed, in Unix seconds. It is rounded down to
+	// the minute to avoid needless live updates.
 	Looked      int64
 	HasRole     bool
 	Creates     bool // whether the user can create pipelines

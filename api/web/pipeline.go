@@ -55,8 +55,9 @@ func loadPipeline(r *request) (page, error) {
 	if err != nil {
 		return page{}, err
 	}
-	// Anyone can craft this link, so prefill the form only with exactly one secret reference or
-	// variable name. Longer text could hide a second reference from the approving user.
+	// Anyone can craft this link, so prefill the form only if the parameter is exactly one secret
+	// reference or variable name. Longer text could hide a second reference from the approving
+	// user.
 	ask := r.get("ask")
 	if ref, err := name.ParseGrant(ask); err == nil {
 		v.Asked.Reference, v.Asked.Variable = ask, strings.ToUpper(

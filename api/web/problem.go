@@ -19,7 +19,8 @@ var (
 // invalid returns an error for bad user input. The message should say how to correct the input.
 func invalid(text string) error { return apierror.Newf(hizov1.ReasonInvalid, "%s", text) }
 
-// statusOf converts err to a status that is safe to show. The text of an unknown error is left out.
+// statusOf converts err to a gRPC status that is safe to show to the user. The status omits the
+// text of an unknown error.
 func statusOf(err error) *status.Status {
 	if st, ok := status.FromError(err); ok {
 		return st
@@ -56,7 +57,8 @@ func isTransient(err error) bool {
 		hizov1.ReasonOverloaded, hizov1.ReasonCanceled:
 		return true
 	case hizov1.ReasonSealed:
-		// If no user sealed the cluster on purpose, the nodes may be about to auto-unseal.
+		// A sealed node is a transient error if no user sealed the cluster, because the nodes may
+		// be about to auto-unseal.
 		return infoOf(err)[hizov1.InfoSealedBy] == ""
 	}
 	return statusOf(err).Code() == codes.DeadlineExceeded

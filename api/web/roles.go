@@ -8,8 +8,8 @@ import (
 	"github.com/hizo/hizo/api/policy"
 )
 
-// viewer is the logged-in user. Their roles only decide what the UI shows. The services enforce
-// permissions.
+// viewer is the logged-in user. The UI uses the user's roles only to decide what to show. The
+// services enforce permissions.
 type viewer struct{ me *hizov1.WhoAmIResponse }
 
 // hasRole reports whether the user has one of the roles cluster-wide.
@@ -39,8 +39,9 @@ func (v viewer) isWriterOf(secret name.Resource) bool {
 	})
 }
 
-// Sees reports whether the user can see the metadata in the vault of an object, VAULT/NAME. For "",
-// it reports whether the user can see all metadata.
+// Sees reports whether the user can see the metadata in the vault that contains `object`, which has
+// the form VAULT/NAME. If object is "", Sees reports whether the user can see the metadata of all
+// vaults.
 func (v viewer) Sees(object string) bool {
 	return v.hasRoleIn(name.VaultOf(object), policy.SecurityEngineer, policy.Auditor)
 }

@@ -135,7 +135,8 @@ func (v *secretView) loadRotation(r *request, of name.Resource) {
 type accessRow struct {
 	*hizov1.AccessPath
 	Address string // URL of the principal's screen; empty if there is none that the user can see
-	// for a role in a vault: that vault, and the path to which the role is limited, if any
+	// Vault and Path are set if the access comes from a role in a vault. Path is set only if the
+	// role is limited to a path.
 	Vault, Path string
 	Revocable   bool // whether the user can end this access
 }
@@ -174,8 +175,8 @@ type secretStep struct {
 	Done, Current bool
 }
 
-// Steps returns the progress of the running rotation attempt. If none is running, it describes the
-// last attempt, provided that attempt finished.
+// Steps returns the progress of the running rotation attempt. If no attempt is running, Steps
+// describes the last attempt, but only if that attempt finished.
 func (v *secretView) Steps() []secretStep {
 	steps := []secretStep{
 		{stage: "requested", Text: "Generate a value"}, {
@@ -192,7 +193,7 @@ func (v *secretView) Steps() []secretStep {
 	return steps
 }
 
-// Moved counts the secret's active consumers (n.Alive), and the active consumers that use the
+// Moved returns the number of the secret's active consumers (n.Alive), and how many of them use the
 // current version (n.Current).
 func (v *secretView) Moved() (n struct{ Current, Alive int }) {
 	for _, c := range v.Consumers.GetConsumers() {

@@ -15,8 +15,8 @@ const (
 	// has its own cookie.
 	ssoCookie     = "__Host-sso-"
 	ssoLinkCookie = "__Host-link" // cookie that passes a one-time link's code from /sso/bind to /sso/start
-	// maxSSOCookies limits the unfinished logins per browser, because each one has a cookie that is
-	// sent with every request.
+	// maxSSOCookies limits the unfinished logins per browser, because each login has its own
+	// cookie, and the browser sends all of them with every request.
 	maxSSOCookies = 5
 )
 
@@ -25,7 +25,8 @@ func (h *handler) ssoRoutes() {
 	h.handleRaw("GET /sso/callback", finishSSO)
 	h.action("/sso/bind", action{do: bindSSO, public: true})
 	// The Content Security Policy blocks forms that redirect to another site, such as the identity
-	// provider. The SSO form therefore goes to this intermediate page, which navigates onward.
+	// provider. So the SSO form submits to this intermediate page, which then navigates to
+	// /sso/start.
 	h.handleRaw("GET /sso/onward", func(_ http.ResponseWriter, r *request) error {
 		if isCrossOrigin(r.Request) {
 			return r.navigateTo("/login")
@@ -90,8 +91,9 @@ func startSSO(w http.ResponseWriter, r *request) error {
 	return nil
 }
 
-// finishSSO handles the provider's callback. Anyone can forge its URL, so no redirect target is
-// read from it, and its error text is shown only if the state belongs to this browser's login.
+// finishSSO handles the identity provider's callback. Anyone can forge the callback URL, so
+// finishSSO never takes a redirect target from that URL. It shows the URL's error text only if the
+// state parameter belongs to a login that this browser started.
 func finishSSO(w http.ResponseWriter, r *request) error {
 	state := r.get("state")
 	c, err := r.Cookie(ssoCookie + state)

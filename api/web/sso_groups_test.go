@@ -111,7 +111,8 @@ func testKeycloakGroups(t *testing.T, keycloak *servertest.Keycloak) {
 		contains(t, user, result, want)
 	}
 
-	// The first login is in the browser. It must not become the existing user erin.
+	// Erin's first login is in the browser. It must create a new user, instead of logging in as the
+	// existing user erin.
 	session := s.webSession(t, func(address string) string { return realm.Visit(t, address, "", "erin", true) })
 	erin, principal := login("erin")
 	contains(t, "device", principal, "user/erin-")

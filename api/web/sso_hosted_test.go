@@ -20,9 +20,9 @@ import (
 
 type object = map[string]any
 
-// standIn is a strict OpenID provider that stands in for a hosted one. None of the three documents
-// PKCE for the device flow, so it rejects these parameters there. Its ID tokens have no profile or
-// email claims, and its discovery document does not mention PKCE.
+// standIn is a strict fake OpenID provider that imitates Google, Entra ID or Okta. None of these
+// providers documents PKCE for the device flow, so standIn rejects PKCE parameters in that flow.
+// Its ID tokens have no profile or email claims, and its discovery document does not mention PKCE.
 type standIn struct {
 	*issuertest.Issuer
 	deviations
@@ -39,7 +39,8 @@ type deviations struct {
 	statuses    map[string]int // HTTP status by error code; the default is 400
 	pending     []string       // error codes of the polls before the user decides, in turn
 	denial      [2]string      // error code and description of the device flow
-	// edit changes a response or the claims of an ID token. See standIn.respond for the values of what.
+	// edit modifies a response or the claims of an ID token. See standIn.respond for the possible
+	// values of the `what` argument.
 	edit func(what string, response object)
 }
 
@@ -144,7 +145,8 @@ func (p *standIn) Visit(_ testing.TB, address, userCode, _ string, approve bool)
 	return q.Get("redirect_uri") + "?" + back.Encode()
 }
 
-// settings returns the settings for both flows with one client.
+// settings returns provider settings that use the same OAuth client for the browser flow and the
+// device flow.
 func (p *standIn) settings(client, secret string) *hizov1.PutProviderRequest {
 	return &hizov1.PutProviderRequest{
 		Provider: &hizov1.SSOProvider{Url: p.URL, ClientId: client, Ca: p.CA, DeviceCode: true}, ClientSecret: secret,
@@ -158,8 +160,9 @@ func (p *standIn) change(edit func(what string, response object)) {
 	p.edit = edit
 }
 
-// bothFlows checks that an account that is bound in the browser also logs in with a device code,
-// and that the provider's words for a denial reach the user.
+// bothFlows binds an account through a browser login, and checks that the account can then also log
+// in with a device code. It also checks that the provider's description of a denial reaches the
+// user.
 func (s *ssoSite) bothFlows(t *testing.T, p *standIn) {
 	t.Helper()
 	contains(t, "browser", s.browserLogin(t, p, s.link(t), true), "user/erin")

@@ -25,7 +25,8 @@ type identityProvider interface {
 	Visit(t testing.TB, address, userCode, user string, approve bool) (callback string)
 }
 
-// ssoSite logs the user erin in through the web UI, and with the calls of `hizo login --sso`.
+// ssoSite is a fixture that logs in the user erin, either through the web UI or with the RPCs that
+// `hizo login --sso` makes.
 type ssoSite struct {
 	*site
 	clock *clustertest.Clock
@@ -113,7 +114,8 @@ func (s *ssoSite) deviceLogin(t *testing.T, idp identityProvider, link string, a
 	return errorMessage(err)
 }
 
-// skip lets a poll interval pass. Only a stand-in shares the cluster's clock.
+// skip lets a poll interval pass. For a fake provider, which shares the cluster's clock, it
+// advances that clock. For a real provider, it sleeps.
 func (s *ssoSite) skip(idp identityProvider, interval time.Duration) {
 	if _, ok := idp.(*standIn); ok {
 		s.clock.Advance(interval)
@@ -200,8 +202,8 @@ func TestKeycloak(t *testing.T) {
 
 	t.Run("groups", func(t *testing.T) { testKeycloakGroups(t, keycloak) })
 
-	// Keycloak 26.7.3 adds the audience "account" to a service account's tokens. The page on workload
-	// identity says how to turn that off.
+	// Keycloak 26.7.3 adds the audience "account" to a service account's tokens. Hizo's
+	// documentation on workload identity explains how to turn that off.
 	t.Run("a workload's second audience", func(t *testing.T) {
 		fetcher := issuer.NewFetcher(time.Now, slog.New(slog.DiscardHandler))
 		defer fetcher.Close()

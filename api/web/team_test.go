@@ -30,7 +30,7 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// routeScope says whose roles decide about a route.
+// routeScope classifies a route by the kind of role that authorizes it.
 type routeScope int
 
 const (
@@ -256,7 +256,8 @@ func (m *member) try(pattern, form string) (response string, denied bool) {
 	return varying.ReplaceAllString(response, ""), denied
 }
 
-// foreignForms returns a form with the vault b in each place in turn, and then in all places.
+// foreignForms returns variants of a form that refer to the other team's vault, b. Each variant
+// replaces one @ with b and the rest with a. The last variant replaces every @ with b.
 func foreignForms(form string) (forms []string) {
 	for i, c := range form {
 		if c == '@' {
@@ -266,7 +267,8 @@ func foreignForms(form string) (forms []string) {
 	return slices.Compact(append(forms, strings.ReplaceAll(form, "@", "b")))
 }
 
-// The members of team a get the same response from every route, whether b's objects exist or not.
+// The members of team a get the same response from every route, whether or not the objects of team
+// b exist.
 func TestRoutesKeepTeamsApart(t *testing.T) {
 	t.Parallel()
 	s := startTeams(t)
@@ -281,7 +283,8 @@ func TestRoutesKeepTeamsApart(t *testing.T) {
 							continue
 						}
 						response, denied := m.try(pattern, form)
-						// A workload's role in another vault is invalid for every caller.
+						// Granting a workload a role outside its own vault is invalid for every
+						// caller, so accept that error in place of a denial.
 						if c.scope != scopeSelf && !denied && !strings.Contains(response, "only in its own vault") {
 							t.Errorf("%s: %s %s is not denied: %.300s", m.name, pattern, form, response)
 						}
@@ -300,7 +303,8 @@ func TestRoutesKeepTeamsApart(t *testing.T) {
 		}
 	})
 
-	// The requests are valid: they succeed with the team's own names.
+	// Check that the requests are well-formed: they must succeed when they name the team's own
+	// objects.
 	for _, pattern := range slices.Sorted(maps.Keys(routeCases)) {
 		for _, c := range routeCases[pattern] {
 			if c.scope != scopeVault {

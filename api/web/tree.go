@@ -33,8 +33,8 @@ func treeOf(n *html.Node) []any {
 		attributes[a.Key] = a.Val
 	}
 	if attributes["name"] == requestField {
-		// Drop the request ID, which would make every render look changed. The script generates its
-		// own.
+		// Drop the request ID, because it differs in every render and would make the form look
+		// changed. The page's script generates its own request ID.
 		delete(attributes, "value")
 	}
 	return append([]any{n.Data, attributes}, childrenOf(n)...)

@@ -61,7 +61,8 @@ type handler struct {
 }
 
 // New returns the handler of the web UI. The handler passes each HTTP request's context to its
-// RPCs. conn must act as that request's HTTP client, and must preserve the context's values.
+// RPCs. conn must make each RPC on behalf of that request's HTTP client, and must preserve the
+// context's values.
 func New(conn grpc.ClientConnInterface, o Options) http.Handler {
 	o.Logger = cmp.Or(o.Logger, slog.New(slog.DiscardHandler))
 	h := &handler{

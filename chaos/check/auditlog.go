@@ -87,8 +87,8 @@ func checkReleases(leaves [][]byte, events []history.Event) (violations []string
 	return violations
 }
 
-// Session is the name of the test user who repeatedly logs in and out during a run. The audit log
-// must show no secret value returned to this user between a logout and the next login.
+// Session is the name of the test user who repeatedly logs in and out during a run. According to
+// the audit log, this user must never receive a secret value between a logout and the next login.
 const Session = "user/sec"
 
 func checkSessions(leaves [][]byte) (violations []string) {

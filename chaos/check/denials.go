@@ -9,8 +9,8 @@ import (
 	"github.com/hizo/hizo/chaos/history"
 )
 
-// forbiddenReasons lists the error reasons that clients must never get, under any fault. Every call
-// in a run is valid and authorized.
+// forbiddenReasons lists the error reasons that clients must never get under any fault, because
+// every call in a chaos run is valid and authorized.
 var forbiddenReasons = []string{
 	hizov1.ReasonUnauthenticated, hizov1.ReasonPermissionDenied, hizov1.ReasonInvalid, hizov1.ReasonRequestReused,
 	hizov1.ReasonRequestExpired,

@@ -6,9 +6,9 @@ import (
 	"github.com/hizo/hizo/chaos/history"
 )
 
-// Durability checks the secret versions that were read back at the end of a run. Each must exist
-// and have the value that was written. If no write was acknowledged for a version, its value must
-// come from a write whose outcome is unknown. Durability also returns the number of versions
+// Durability checks the secret versions that were read back at the end of a run. Each version must
+// exist and have the value that was written. A version without an acknowledged write must have the
+// value of a write whose outcome is unknown. Durability also returns the number of versions
 // checked.
 func Durability(events []history.Event) (reread int, violations []string) {
 	written := map[secretVersion]string{}

@@ -7,8 +7,8 @@ import (
 	"github.com/hizo/hizo/chaos/history"
 )
 
-// Revocation checks that every call with a revoked token fails if it began after the revocation was
-// acknowledged. It also returns the number of such calls that were denied.
+// Revocation checks that a call with a revoked token always fails if the call began after the
+// revocation was acknowledged. It also returns the number of such calls that were denied.
 func Revocation(events []history.Event) (decided int, violations []string) {
 	ended := map[string]time.Duration{}
 	for _, e := range events {

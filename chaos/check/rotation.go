@@ -6,8 +6,8 @@ import (
 	"github.com/hizo/hizo/cluster/audit"
 )
 
-// steps is the state machine of a rotation. It maps an audit action to the states before and after
-// it.
+// steps describes the state machine of a rotation. It maps an audit action to the rotation's states
+// before and after that action.
 var steps = map[string][2]string{
 	"rotation.stage":   {"", "begun"},
 	"rotation.promote": {"begun", "promoted"},

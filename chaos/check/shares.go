@@ -13,13 +13,14 @@ import (
 // ShareUser is the Event.Client of the jobs that inject a secret of another vault.
 const ShareUser = "share-user"
 
-// shareTimes holds when a share was requested, acknowledged, and the same for its removal. What has
-// not happened is math.MaxInt64.
+// shareTimes holds the times at which a vault share's creation was requested (adding) and
+// acknowledged (added), and at which its removal was requested (removing) and acknowledged
+// (removed). A time is math.MaxInt64 if that step has not happened.
 type shareTimes struct{ adding, added, removing, removed time.Duration }
 
-// Shares checks that adding and removing a share is linearizable. A ShareUser may get the secret only
-// while a share might exist, and must not be denied while one certainly exists. Shares also returns
-// the number of denials.
+// Shares checks that adding and removing a vault share is linearizable. A ShareUser job may get the
+// secret only while a share might exist. The job must be allowed while a share certainly exists.
+// Shares also returns the number of denials.
 func Shares(events []history.Event) (denied int, violations []string) {
 	byName := map[string]*shareTimes{}
 	var shares []*shareTimes

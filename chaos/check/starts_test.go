@@ -9,7 +9,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// start returns a start that got a version of the secret v/k as the variable A.
+// start returns the event of a job start that received a version of the secret v/k as the variable
+// A.
 func start(credential string, version uint32, value string) history.Event {
 	return history.Event{
 		Kind: history.Start, Principal: "workload/v/" + Sweep, Token: credential, Outcome: history.OK,
@@ -21,14 +22,15 @@ func refusedStart(credential, reason string) history.Event {
 	return history.Event{Kind: history.Start, Token: credential, Outcome: history.No, Reason: reason}
 }
 
-// startRecord returns the audit record of start(_, 3, _).
+// startRecord returns the audit record that matches the event returned by start for version 3.
 func startRecord() fsm.AuditRecord {
 	return fsm.AuditRecord{Principal: "workload/v/" + Sweep, Action: "login", Parts: []fsm.AuditPart{
 		{Action: "inject", Resource: "v/k", Version: 3, Detail: "field v for the variable A"},
 	}}
 }
 
-// wantViolation checks that a violation contains the text, or that there is none if text is empty.
+// wantViolation checks that one of the violations contains text. If text is empty, it checks that
+// there are no violations.
 func wantViolation(t *testing.T, name string, violations []string, text string) {
 	t.Helper()
 	if got := strings.Join(violations, "\n"); (got == "") != (text == "") || !strings.Contains(got, text) {

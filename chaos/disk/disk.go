@@ -133,7 +133,8 @@ func (d *Disk) Set(t Faults) {
 	d.faults = t
 }
 
-// enter blocks while the disk is stalled, and then returns the current faults.
+// enter is called at the start of a disk operation. It blocks while the disk is stalled, and then
+// returns the current faults.
 func (d *Disk) enter(cancel <-chan struct{}) (Faults, syscall.Errno) {
 	d.mu.Lock()
 	t, calm := d.faults, d.calm

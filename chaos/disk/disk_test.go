@@ -170,7 +170,8 @@ func TestPowerLossBringsBack(t *testing.T) {
 			continue
 		}
 		must(t, err)
-		// the file is empty if it is the one recreated above, whose content was never synced
+		// The file may be the one that was recreated above. Its content was never synced, so it is
+		// then empty.
 		back = len(got) == 10 || len(got) == 0
 	}
 	if !back {
@@ -251,8 +252,8 @@ func TestFaults(t *testing.T) {
 	must(t, <-done)
 }
 
-// A snapshot links the state's files into a directory, which it then renames. The files must stay
-// readable under their own names.
+// A snapshot hard-links the state's files into a directory, and then renames that directory. The
+// files must stay readable under their original names.
 func TestMovingOneLinkDoesNotHideAnother(t *testing.T) {
 	d := mounted(t)
 	must(t, os.WriteFile(d.name("file"), nil, 0o600), os.Mkdir(d.name("a"), 0o700),

@@ -54,7 +54,7 @@ func (d *Disk) change(ctx context.Context) syscall.Errno {
 	return errno
 }
 
-// Statfs reports the free space that Faults.Full or Faults.Free asks for.
+// Statfs reports the free space, overridden by Faults.Full or Faults.Free if either is set.
 func (n *node) Statfs(ctx context.Context, out *fuse.StatfsOut) syscall.Errno {
 	errno := n.LoopbackNode.Statfs(ctx, out)
 	n.d.mu.Lock()
@@ -70,9 +70,10 @@ func (n *node) Statfs(ctx context.Context, out *fuse.StatfsOut) syscall.Errno {
 // O_DSYNC still take effect, because the kernel sends an fsync after each write.
 const notPassedOn = syscall.O_APPEND | syscall.O_TRUNC | syscall.O_DIRECT | syscall.O_SYNC
 
-// byPath runs an operation that finds its file by node.path, and repeats it while the file is not
-// found. go-fuse v2 knows a file with several hard links by the newest of them, and updates that path
-// only after a rename or removal has finished. So moving one link briefly hides all the others.
+// byPath runs op, which finds its file through node.path, and retries for up to a second while op
+// returns ENOENT. For a file with several hard links, go-fuse v2 remembers only the path of the
+// newest link. It updates that path only after a rename or removal has finished. So while one link
+// is being moved, the file briefly cannot be found through any other link.
 func byPath(op func() syscall.Errno) syscall.Errno {
 	errno := op()
 	for end := time.Now().Add(time.Second); errno == syscall.ENOENT && time.Now().Before(end); errno = op() {

@@ -71,8 +71,8 @@ func diskReadErrors(ctx context.Context, s *Env) (Lift, error) {
 	return lift, errors.Join(err, n.Stop(syscall.SIGKILL), n.Start())
 }
 
-// endAllowedExit stops tolerating exits of a node, and restarts the node if necessary. If the node
-// did exit, its log must contain an error message.
+// endAllowedExit makes further exits of the node an error again, and restarts the node if
+// necessary. If the node exited during the fault, its log must contain an error message.
 func (s *Env) endAllowedExit(n *testbed.Node, from, ended int) error {
 	sleep(context.Background(), 500*time.Millisecond) // give a failing node time to exit
 	if n.AllowedExits() > ended {
@@ -129,8 +129,8 @@ func powerLoss(s *Env, nodes ...*testbed.Node) (Lift, error) {
 	for _, n := range nodes {
 		pages, names, err := n.Disk.PowerLoss(s.Rand)
 		errs = append(errs, err)
-		// The fault counts as effective only if data was lost, so record the power loss itself as a
-		// side effect.
+		// Record the power loss itself only as a side effect. The fault is considered effective
+		// only if data was lost.
 		s.CountSideEffect(1, "machines lost their power")
 		s.CountEffect(pages, "pages lost")
 		s.CountEffect(names, "names lost")

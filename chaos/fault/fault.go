@@ -28,9 +28,9 @@ type Fault struct {
 	// Alone is true if the fault must not overlap with any other fault. The fault is already over
 	// when Set returns.
 	Alone bool
-	// Long is true if the fault takes 10 s or more. Short runs leave it out.
+	// Long is true if the fault takes 10 s or more. Short runs skip such faults.
 	Long bool
-	// Symptoms says what `hizo status` must list while the fault is set.
+	// Symptoms says what `hizo status` must report while the fault is active.
 	Symptoms Symptoms
 	// Set injects the fault. It returns a function that removes the fault, or nil if there is
 	// nothing to remove.
@@ -75,8 +75,7 @@ func (s *Env) CountEffect(n int, what string) {
 	s.plan.took[s.name] = true
 }
 
-// CountSideEffect adds n to a counter as CountEffect does, but does not count the fault as
-// effective.
+// CountSideEffect is like CountEffect, but does not mark the fault as having had an effect.
 func (s *Env) CountSideEffect(n int, what string) {
 	if n <= 0 {
 		return
@@ -183,7 +182,7 @@ type Plan struct {
 	StartJob func(ctx context.Context, host byte) error
 	// Status runs `hizo status` with a timeout for its requests.
 	Status func(ctx context.Context, timeout time.Duration) (*hizov1.GetOverviewResponse, error)
-	// SealOutage is the least duration of the faults "seals-hang" and "seals-refuse".
+	// SealOutage is the minimum duration of the faults "seals-hang" and "seals-refuse".
 	SealOutage time.Duration
 
 	Set  map[string]int // number of injections, by fault
@@ -223,8 +222,8 @@ const (
 )
 
 // Run injects one or two faults at a time, each for a few seconds. When ctx is done, it removes all
-// faults. After each fault it tries to replace nodes whose disk was destroyed. It checks status
-// before and after it removes a fault.
+// faults. After each fault, it tries to replace nodes whose disk was destroyed. It checks the
+// output of `hizo status` before and after removing each fault.
 func (p *Plan) Run(ctx context.Context, c *testbed.Cluster) error {
 	if len(p.faults) == 0 {
 		return errors.New("the testbed supports none of the faults")

@@ -48,7 +48,8 @@ func TestPlanCountsEffects(t *testing.T) {
 	})
 }
 
-// statusOf returns a Plan.Status that lists the items which the argument returns as "KIND NAME".
+// statusOf returns a fake Plan.Status function. The fake reports the items that the `items`
+// callback returns, each in the form "KIND NAME".
 func statusOf(items func() []string) func(context.Context, time.Duration) (*hizov1.GetOverviewResponse, error) {
 	return func(context.Context, time.Duration) (*hizov1.GetOverviewResponse, error) {
 		status := &hizov1.GetOverviewResponse{}
@@ -60,7 +61,8 @@ func statusOf(items func() []string) func(context.Context, time.Duration) (*hizo
 	}
 }
 
-// Status must name the fault's condition and node while it is set, and nothing afterward.
+// While a fault is active, `hizo status` must report the fault's condition and node. After the
+// fault is removed, it must report nothing.
 func TestPlanChecksStatus(t *testing.T) {
 	const right = "node.unreachable n1"
 	for _, c := range []struct {

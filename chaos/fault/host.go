@@ -15,7 +15,8 @@ import (
 	"github.com/hizo/hizo/chaos/testbed"
 )
 
-// hostFaults returns the events of the hosts that must not stop the nodes.
+// hostFaults returns the faults in the nodes' host environment, such as signals and full disks. The
+// nodes must keep running through them.
 func hostFaults() []Fault {
 	return []Fault{
 		alone(Fault{Name: "log-blocked", Symptoms: noSymptoms("the nodes work, and count dropped lines")}, logBlocked),
@@ -24,7 +25,8 @@ func hostFaults() []Fault {
 	}
 }
 
-// logBlocked fills the log pipes of all nodes and then transfers leadership, which makes them log.
+// logBlocked fills the log pipes of all nodes. It then transfers leadership, so that the nodes try
+// to write log lines.
 func logBlocked(ctx context.Context, s *Env, leader *testbed.Node) error {
 	for _, n := range s.C.Nodes {
 		unblock, err := n.BlockLog()
@@ -55,7 +57,8 @@ var stopSignals = []syscall.Signal{
 	syscall.SIGTTOU, syscall.SIGKILL, syscall.SIGSTOP, 32, 33, 34,
 }
 
-// signals sends all other signals to all nodes. Each must reload its settings and keep running.
+// signals sends every signal except stopSignals to all nodes. Each node must reload its settings
+// and keep running.
 func signals(ctx context.Context, s *Env, _ *testbed.Node) error {
 	ctx, cancel := context.WithTimeout(ctx, serviceLimit)
 	defer cancel()
@@ -80,12 +83,13 @@ func signals(ctx context.Context, s *Env, _ *testbed.Node) error {
 	return s.checkService(ctx, s.any())
 }
 
-// lowSpace is less free space than a node's default reserve of 256 MiB, and more than the quarter
-// of it at which a node stops writing. That holds with and without the 128 MiB of its ballast file.
+// lowSpace is the free disk space to simulate. It is below a node's default reserve of 256 MiB, but
+// above the quarter of that reserve at which the node stops writing entirely. Both bounds hold
+// whether or not the node's 128 MiB ballast file is added to the free space.
 const lowSpace = 100 << 20
 
-// allDisksFull leaves only a part of the reserve on every disk. Writes must be rejected, and a
-// SecurityEngineer must be able to log in and destroy a secret.
+// allDisksFull reduces the free space on every disk to less than the node's reserve. Writes must be
+// rejected, but a SecurityEngineer must still be able to log in and destroy a secret.
 func allDisksFull(ctx context.Context, s *Env, _ *testbed.Node) error {
 	ctx, cancel := context.WithTimeout(ctx, 2*serviceLimit)
 	defer cancel()

@@ -15,7 +15,8 @@ import (
 
 // memberFaults returns the faults that change the members of the cluster.
 func memberFaults() []Fault {
-	// Depending on whether the change has committed, a node is missing or a vote is.
+	// `hizo status` reports either an unreachable node or a missing voter, depending on whether the
+	// membership change has committed.
 	changed := lists(hizov1.NodeUnreachable, hizov1.ClusterFaultTolerance, hizov1.ClusterEvenVoters,
 		hizov1.ClusterNoLeader)
 	return []Fault{
@@ -111,8 +112,8 @@ func (s *Env) retryChange(ctx context.Context, what string, call func(ctx contex
 	})
 }
 
-// someCut cuts one node off from the others. It randomly picks the given node, the leader, or any
-// node.
+// someCut partitions one node from the others. It chooses at random between n, the leader, and a
+// random node.
 func (s *Env) someCut(ctx context.Context, n *testbed.Node) (Lift, error) {
 	n = []*testbed.Node{n, s.leader(ctx), s.any()}[s.Rand.IntN(3)]
 	s.affect(n)
@@ -192,8 +193,8 @@ func silentMember(ctx context.Context, s *Env) (Lift, error) {
 		s.awaitEffect(ctx, 8*time.Second)
 		err := errors.Join(stop(ctx), s.C.SetMemberCleanup(ctx, 0), s.C.MarkNonMembers(ctx))
 		for _, o := range s.C.Nodes {
-			// Forbid exits again, except for destroyed nodes, which may exit until they are
-			// replaced.
+			// Treat node exits as errors again. Destroyed nodes are exempt, because they may exit
+			// until they are replaced.
 			if !slices.Contains(s.C.Destroyed(), o) {
 				o.AllowExit(false)
 			}

@@ -23,8 +23,8 @@ func networkFaults() []Fault {
 	}
 }
 
-// cut drops the packets that match the rules until the fault is lifted. The fault counts as having
-// had an effect if at least one packet was dropped.
+// cut drops the packets that match the rules until the fault is removed. The fault is considered
+// effective if at least one packet was dropped.
 func (s *Env) cut(rules []testbed.Rule) (Lift, error) { return s.cutFor(rules, s.CountEffect) }
 
 func (s *Env) cutFor(rules []testbed.Rule, note func(n int, what string)) (Lift, error) {
@@ -36,7 +36,7 @@ func (s *Env) cutFor(rules []testbed.Rule, note func(n int, what string)) (Lift,
 	}, s.C.Net.Set(s.name, rules...)
 }
 
-// isolationRules returns the rules that cut one node off.
+// isolationRules returns the packet-dropping rules that partition n from all other nodes.
 func (s *Env) isolationRules(n *testbed.Node) []testbed.Rule {
 	var others []int
 	for _, o := range s.C.Nodes {

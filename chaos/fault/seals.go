@@ -15,7 +15,8 @@ import (
 	"github.com/hizo/hizo/chaos/testbed"
 )
 
-// sealFaults returns the faults in which the seals of all nodes fail together.
+// sealFaults returns the faults in which the seals of all nodes fail together. A seal is the HSM,
+// TPM or key file that protects a node's keys.
 func sealFaults() []Fault {
 	fault := func(name string, run func(context.Context, *Env, *testbed.Node) error) Fault {
 		return alone(Fault{Name: name, Needs: Probes, Long: true, Symptoms: lists(hizov1.NodeSealFailing)}, run)
@@ -53,10 +54,12 @@ func (s *Env) failSeals(ctx context.Context, mode probe.SealMode) (repair func()
 	}
 }
 
-// missedHeartbeats matches what the Raft library logs at a leader whose heartbeats were late.
+// missedHeartbeats matches the messages that the Raft library logs on a leader whose heartbeats
+// were late.
 var missedHeartbeats = regexp.MustCompile(`failed to contact|newer term`)
 
-// sealOutage checks for Plan.SealOutage that the leader stays, and that each node serves clients.
+// sealOutage makes all seals fail for the duration Plan.SealOutage. It checks that the leader does
+// not change, and that every node keeps serving clients.
 func sealOutage(ctx context.Context, s *Env, leader *testbed.Node, mode probe.SealMode) error {
 	defer s.failSeals(ctx, mode)()
 	end, term, logged := time.Now().Add(s.plan.SealOutage), s.term(ctx), logSince(leader)
@@ -71,8 +74,9 @@ func sealOutage(ctx context.Context, s *Env, leader *testbed.Node, mode probe.Se
 	if s.term(ctx) == term {
 		return nil
 	}
-	// A busy machine can cause an election at any time. Search the whole log for its cause, because
-	// a node does not repeat the library's messages.
+	// On a busy machine, late heartbeats can cause an election at any time, which is not a failure.
+	// Search the leader's whole log for that cause, because a node does not log repeated messages
+	// of the Raft library.
 	if bytes.Contains(logged(), []byte("transferred leadership")) || !missedHeartbeats.Match(leader.LogText()) {
 		return fmt.Errorf("%s gave up leadership", leader.Name)
 	}
@@ -80,7 +84,8 @@ func sealOutage(ctx context.Context, s *Env, leader *testbed.Node, mode probe.Se
 	return nil
 }
 
-// killLeaderWithoutSeals checks that the other nodes take over without their seals.
+// killLeaderWithoutSeals kills the leader while all seals are failing, and checks that another node
+// takes over.
 func killLeaderWithoutSeals(ctx context.Context, s *Env, leader *testbed.Node) (err error) {
 	repair := s.failSeals(ctx, []probe.SealMode{probe.SealHangs, probe.SealRefuses}[s.Rand.IntN(2)])
 	defer func() {

@@ -13,14 +13,15 @@ import (
 	"github.com/hizo/hizo/chaos/testbed"
 )
 
-// This file has the checks of faults under which the cluster must keep serving.
+// This file contains the checks for faults that must not interrupt the cluster's service.
 
 const (
 	// engineer is the SecurityEngineer who logs in during these faults. It is not the
 	// administrator, because package flood guesses that user's password.
 	engineer = "responder"
 	vault    = "ballast" // created by testbed.Cluster.Bootstrap
-	// serviceLimit bounds a few calls. It allows for an election on a busy machine.
+	// serviceLimit is the timeout for a short sequence of calls. It leaves time for an election on
+	// a busy machine.
 	serviceLimit = 45 * time.Second
 )
 
@@ -34,9 +35,10 @@ func Prepare(ctx context.Context, c *testbed.Cluster) error {
 	return err
 }
 
-// alone returns a fault that overlaps with no other. It calls `run` once the cluster is healthy,
-// and does nothing if an earlier fault has not healed. An error from `run` is a violation. Its
-// context is not canceled when the run stops injecting faults.
+// alone completes f as a fault that never overlaps with another fault. The fault waits for the
+// cluster to be healthy, and then calls `run`. It does nothing if the cluster has not recovered
+// from an earlier fault. An error from `run` is reported as a violation. The context passed to
+// `run` is not canceled when the chaos run stops injecting faults.
 func alone(f Fault, run func(ctx context.Context, s *Env, leader *testbed.Node) error) Fault {
 	f.Alone = true
 	f.Set = func(ctx context.Context, s *Env) (Lift, error) {
@@ -54,8 +56,9 @@ func alone(f Fault, run func(ctx context.Context, s *Env, leader *testbed.Node) 
 	return f
 }
 
-// login logs the engineer in with a password. The client has default settings and new connections,
-// and at first knows only the given nodes. The caller closes it.
+// login logs in the `engineer` user with a password, and returns the client. The client has default
+// settings and new connections, and initially knows only the given nodes. The caller must close the
+// client.
 func (s *Env) login(ctx context.Context, nodes ...*testbed.Node) (*client.Client, error) {
 	var token string
 	cfg := client.Config{CA: s.C.CA, Token: func(context.Context) (string, error) { return token, nil }}
@@ -68,7 +71,7 @@ func (s *Env) login(ctx context.Context, nodes ...*testbed.Node) (*client.Client
 	}
 	request := &hizov1.LoginRequest{User: engineer, Password: []byte(s.C.Password)}
 	login, err := c.Auth().Login(ctx, request)
-	// After ten password attempts, an account gets one every ten seconds.
+	// After ten password attempts, an account is limited to one attempt every ten seconds.
 	for client.IsReason(err, hizov1.ReasonRateLimited) && sleep(ctx, 10*time.Second) {
 		login, err = c.Auth().Login(ctx, request)
 	}

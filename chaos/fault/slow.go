@@ -23,13 +23,14 @@ func slowFaults() []Fault {
 	return []Fault{
 		alone(Fault{Name: "slow-cpu", Long: true, Symptoms: noSymptoms("all nodes keep up with each other")}, slowCPU),
 		alone(Fault{Name: "slow-link", Long: true, Symptoms: noSymptoms("only a client is slow")}, slowLink),
-		// The leader's polls wait behind log entries, and may time out.
+		// The leader's status polls to the follower are queued behind log entries and may time out,
+		// so the follower may be reported as unreachable.
 		alone(Fault{Name: "slow-follower", Symptoms: lists(hizov1.NodeLagging, hizov1.NodeUnreachable)}, slowFollower),
 	}
 }
 
-// slowCPU lets all nodes run for 5 ms of every 100 ms. It pauses the workload, which would be many
-// times what they can serve.
+// slowCPU throttles all nodes to 5 ms of CPU time in every 100 ms. It pauses the regular client
+// workload, which would far exceed what the throttled nodes can serve.
 func slowCPU(ctx context.Context, s *Env, _ *testbed.Node) error {
 	term, resume := s.term(ctx), s.C.PauseClients()
 	stop := testbed.Throttle(s.C.Nodes, 5*time.Millisecond, s.Rand.IntN(2) == 0)
@@ -50,8 +51,9 @@ func slowCPU(ctx context.Context, s *Env, _ *testbed.Node) error {
 	return errors.Join(err, blame)
 }
 
-// impatientCalls makes calls that time out at different stages. It returns the first error that
-// says that there is no leader, although the responding node has named one.
+// impatientCalls makes calls with increasing timeouts, so that they time out at different stages.
+// It returns the first error that wrongly claims that there is no leader, although the responding
+// node named one.
 func (s *Env) impatientCalls(ctx context.Context) error {
 	for timeout := 100 * time.Millisecond; timeout < 2*time.Second; timeout *= 2 {
 		c, err := client.New(client.Config{
@@ -107,8 +109,8 @@ func (s *Env) loginAndPutLargest(ctx context.Context, prefix []string) error {
 	return nil
 }
 
-// slowFollower limits the traffic to a follower, and writes more than it can receive in 30 s. The
-// other nodes must not wait for it.
+// slowFollower limits the bandwidth to one follower, and then writes more data than the follower
+// can receive in 30 s. The other nodes must not wait for that follower.
 func slowFollower(ctx context.Context, s *Env, leader *testbed.Node) (err error) {
 	n := s.follower(ctx)
 	lift, err := testbed.LimitBandwidth(n, slowKbit)

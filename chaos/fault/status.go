@@ -12,16 +12,16 @@ import (
 	"github.com/hizo/hizo/chaos/testbed"
 )
 
-// Symptoms says what `hizo status` must list while a fault is set. Exactly one of Kinds and None
-// is set.
+// Symptoms says what `hizo status` must report while a fault is active. Exactly one of Kinds and
+// None is set.
 type Symptoms struct {
-	// For each node that the fault has passed to Env.affect, status must list one of these
-	// conditions, either with the node's name or for the whole cluster.
+	// Kinds lists the expected conditions. For each node that the fault passed to Env.affect, `hizo
+	// status` must report one of them, either for that node or for the whole cluster.
 	Kinds []hizov1.Condition
-	// IfExited limits the requirement to nodes whose process has exited. It is for faults that a
-	// node may survive or not notice.
+	// IfExited requires the conditions in Kinds only for nodes whose process has exited. It is
+	// meant for faults that a node may survive or not notice.
 	IfExited bool
-	// None is the reason why the fault causes no condition that lasts.
+	// None is set if the fault causes no lasting condition in `hizo status`. It explains why.
 	None string
 }
 
@@ -34,10 +34,12 @@ var (
 	unreachableIfExited = Symptoms{Kinds: unreachable.Kinds, IfExited: true}
 )
 
-// statusLimit is how long status may take to list a fault, or to be empty after the repair.
+// statusLimit is how long `hizo status` may take to report a fault, or to stop reporting it after
+// the repair.
 const statusLimit = time.Minute
 
-// affect adds nodes that status must name. Call it only from the goroutine of Fault.Set.
+// affect marks nodes as affected by the fault, so that `hizo status` must report them. Call it only
+// from the goroutine that runs Fault.Set.
 func (s *Env) affect(nodes ...*testbed.Node) {
 	for _, n := range nodes {
 		s.affected[n] = n.Starts()
@@ -51,8 +53,9 @@ func (s *Env) affectNumbers(numbers []int) {
 	}
 }
 
-// checkSymptoms waits until status names all affected nodes, and then forgets them. Plan.Run calls
-// it before it lifts the fault. A fault that is over when Set returns calls it itself.
+// checkSymptoms waits until `hizo status` reports all affected nodes, and then clears the set of
+// affected nodes. Plan.Run calls checkSymptoms before it removes a fault. A fault that is already
+// over when Set returns must call checkSymptoms itself.
 func (s *Env) checkSymptoms(ctx context.Context) {
 	defer clear(s.affected)
 	maps.DeleteFunc(s.affected, func(n *testbed.Node, _ int) bool { return s.symptoms.IfExited && n.Running() })
@@ -61,7 +64,8 @@ func (s *Env) checkSymptoms(ctx context.Context) {
 	}
 	err := s.plan.awaitStatus(ctx, func(status *hizov1.GetOverviewResponse) error {
 		for n, starts := range s.affected {
-			// Another fault may hide this one's condition behind its own, or restart the node.
+			// Skip the check if a concurrent fault may have interfered. That fault's condition may
+			// be reported instead of this fault's, or that fault may have restarted the node.
 			if !s.alone && (len(status.GetItems()) > 0 || n.Starts() != starts) {
 				continue
 			}
@@ -81,12 +85,13 @@ func (s *Env) checkSymptoms(ctx context.Context) {
 	}
 }
 
-// CheckRepaired waits until status lists nothing and has checked every topic. It returns an error
-// if that takes more than a minute.
+// CheckRepaired waits until `hizo status` completes all of its checks and reports no problems. It
+// returns an error if that takes more than a minute.
 func (p *Plan) CheckRepaired(ctx context.Context, c *testbed.Cluster) error {
 	return p.awaitStatus(ctx, func(status *hizov1.GetOverviewResponse) error {
-		// A clock fault can leave cluster time ahead, which only Repair ends. Until then status must
-		// say so. Other items may follow from it, because no retry is ever due.
+		// A clock fault can leave cluster time ahead of the nodes' clocks until Repair runs. In
+		// that case, `hizo status` must report that cluster time is ahead. Other items are then
+		// tolerated, because the nodes' retries never become due.
 		if len(c.Nodes) > 0 && c.Nodes[0].Control != nil {
 			ahead, _ := timeAhead(context.WithoutCancel(ctx), c, c.Nodes)
 			if ahead-c.Nodes[0].Control.Clock() > time.Minute {
@@ -103,15 +108,17 @@ func (p *Plan) CheckRepaired(ctx context.Context, c *testbed.Cluster) error {
 	})
 }
 
-// awaitStatus calls Plan.Status until `check` accepts the result, for at most statusLimit. It does
-// not stop when ctx is done, so that the last fault of a run is checked too.
+// awaitStatus calls Plan.Status until `check` accepts the result, for at most statusLimit. It
+// ignores the cancellation of ctx, so that the last fault of a run is checked too.
 func (p *Plan) awaitStatus(ctx context.Context, check func(*hizov1.GetOverviewResponse) error) error {
 	ctx, began := context.WithoutCancel(ctx), time.Now()
-	// Start with a short timeout, because the command uses all of it if every node is down.
+	// Start with a short timeout, because `hizo status` waits for the full timeout if every node is
+	// down.
 	for timeout := 2 * time.Second; ; timeout = min(timeout+time.Second, 10*time.Second) {
 		status, err := p.Status(ctx, timeout)
 		if err == nil {
-			// The workload is denied on purpose, when it uses revoked tokens and stolen secret IDs.
+			// Ignore bursts of denials. The test clients cause them on purpose, by using revoked
+			// tokens and stolen secret IDs.
 			status.Items = slices.DeleteFunc(status.Items, is(hizov1.DenialsBurst))
 			err = check(status)
 		}

@@ -38,7 +38,7 @@ type Attacker struct {
 	Responded atomic.Int64 // number of connections whose handshake got a response
 }
 
-// The `hold` duration is how long the attacker keeps a connection open at most. It exceeds a node's
+// hold is the maximum time for which the attacker keeps a connection open. It exceeds a node's
 // handshake and message timeouts.
 const hold = 12 * time.Second
 

@@ -33,7 +33,8 @@ const (
 	Rotate = "rotate"
 	Backup = "backup"
 
-	// a job logged in and received its variables; Event.Token names its login binding or secret ID
+	// Start means that a job logged in and received its variables. Event.Token names its login
+	// binding or secret ID.
 	Start  = "start"
 	Bind   = "bind"   // a login binding was created; Event.Token holds its name
 	Unbind = "unbind" // a login binding was deleted; Event.Token holds its name
@@ -53,7 +54,8 @@ const (
 	// Watch events. They are not calls, so their outcome is always OK.
 	WatchStart = "watch-start" // a watch begins; Event.Value lists the watched secrets
 	WatchAgain = "watch-again" // the watch reconnects and resumes from its cursor
-	// the watch starts over from the current state, skipping the events that it missed
+	// WatchReset means that the watch restarted from the current state, and skipped the events that
+	// it missed.
 	WatchReset = "watch-reset"
 	Told       = "told"      // the watch reports a new current version
 	WatchEnd   = "watch-end" // the watch stopped without being closed by the client; Event.Reason says why

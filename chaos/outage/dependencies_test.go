@@ -29,8 +29,9 @@ import (
 	"github.com/hizo/hizo/cluster/target/redis"
 )
 
-// dependencies has an entry for each row of the table in docs/operate/outages.md. Each function starts a
-// cluster, makes the dependency fail, and returns once the cluster has met the failure.
+// dependencies has an entry for each row of the table in docs/operate/outages.md. Each function
+// starts a cluster, makes the dependency fail, and returns once the cluster has encountered the
+// failure.
 var dependencies = map[string]func(t *testing.T, f *fault, m mode) *lab{
 	"Seals": func(t *testing.T, f *fault, m mode) *lab {
 		l := startOne(t, apitest.Options{Options: clustertest.Options{OpenSeal: f.openSeal}})
@@ -161,8 +162,9 @@ var dependencies = map[string]func(t *testing.T, f *fault, m mode) *lab{
 		}
 		return l.awaitHit(f)
 	},
-	// Nodes never call a time server. They notice its outage in two ways: clocks drift apart while
-	// it is silent, and all are stepped when it is believed again.
+	// Nodes never contact a time server themselves, so this case simulates the effects of an
+	// outage. The clocks drift apart while the time server is down, and all of them jump when it is
+	// trusted again.
 	"Time servers": func(t *testing.T, _ *fault, m mode) *lab {
 		clocks := map[string]*clustertest.Clock{"n1": {}, "n2": {}, "n3": {}}
 		l := start(t, apitest.Options{Options: clustertest.Options{Clocks: clocks}}, issuertest.New(t), true)
@@ -178,7 +180,8 @@ var dependencies = map[string]func(t *testing.T, f *fault, m mode) *lab{
 	},
 }
 
-// Logins, reads, writes and shutdown go on while any one dependency hangs or refuses.
+// Logins, reads, writes and shutdown keep working while any single dependency hangs or rejects
+// requests.
 func TestDependencies_Slow(t *testing.T) {
 	for _, name := range slices.Sorted(maps.Keys(dependencies)) {
 		for _, m := range []mode{hangs, refuses} {
@@ -246,8 +249,8 @@ func (f *fault) serveHTTP(w http.ResponseWriter, r *http.Request) {
 	w.WriteHeader(http.StatusServiceUnavailable)
 }
 
-// listen begins an outage, and returns the address of a TCP server that never responds. It keeps
-// connections open if it hangs, and closes them at once if it refuses.
+// listen begins an outage, and returns the address of a TCP server that never responds. In the mode
+// `hangs`, the server keeps connections open. In the mode `refuses`, it closes them immediately.
 func (f *fault) listen(t *testing.T, m mode) string {
 	l := must(net.Listen("tcp", "127.0.0.1:0"))
 	f.begin(m)

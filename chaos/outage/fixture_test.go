@@ -1,5 +1,5 @@
-// Package outage_test checks that a cluster keeps serving while something that all its nodes depend
-// on hangs or refuses. docs/operate/outages.md lists these dependencies.
+// Package outage_test checks that a cluster keeps serving while a dependency of all its nodes hangs
+// or rejects requests. docs/operate/outages.md lists these dependencies.
 package outage_test
 
 import (
@@ -46,7 +46,8 @@ const (
 	refuses mode = "refuses"
 )
 
-// fault is the switch that makes a dependency fail. The zero value works.
+// fault is a switch that makes a dependency fail. With the zero value, the dependency works
+// normally.
 type fault struct {
 	current atomic.Pointer[outage]
 	hits    atomic.Int64 // calls that have met an outage
@@ -86,7 +87,8 @@ func (f *fault) fails(ctx context.Context) bool {
 	return true
 }
 
-// faultySeal is a software seal behind a fault. Unlike a real seal, it has no timeout of its own.
+// faultySeal is a software seal that fails while its fault is active. Unlike a real seal, it has no
+// timeout of its own.
 type faultySeal struct {
 	seal.Seal
 	*fault
@@ -150,7 +152,7 @@ func (k faultyKey) Sign(random io.Reader, digest []byte, opts crypto.SignerOpts)
 	return k.Signer.Sign(random, digest, opts)
 }
 
-// network is a network in memory on which DNS can fail.
+// network is an in-memory network whose DNS lookups can be made to fail.
 type network struct {
 	clustertest.MemoryNetwork
 	dns fault
@@ -173,8 +175,8 @@ type lab struct {
 	cert tls.Certificate
 }
 
-// start starts a lab on a network in memory. The issuer's keys are fetched from idp if `fetch` is
-// true, and stored in the cluster otherwise.
+// start starts a test cluster on an in-memory network. If `fetch` is true, the cluster fetches the
+// issuer's keys from idp. Otherwise the keys are stored in the cluster.
 func start(t *testing.T, opts apitest.Options, idp *issuertest.Issuer, fetch bool) *lab {
 	l, ctx := &lab{net: &network{}, idp: idp}, t.Context()
 	opts.Network, opts.Loopback, opts.Splice = l.net, hostIP, true
@@ -197,7 +199,7 @@ func start(t *testing.T, opts apitest.Options, idp *issuertest.Issuer, fetch boo
 	return l
 }
 
-// trust lets the jobs of an issuer log in as the workload train.
+// trust configures idp as an issuer, and lets jobs with its JWTs log in as the workload "train".
 func (l *lab) trust(name string, idp *issuertest.Issuer, fetch bool) {
 	issuer := &hizov1.Issuer{Name: name, Url: idp.URL, Keys: idp.JWKS()}
 	if fetch {
@@ -281,8 +283,8 @@ func (l *lab) useNode(ctx context.Context, addr string) error {
 	return nil
 }
 
-// checkShutdown stops all nodes in order. No fault of these tests ends by itself, so a node that
-// waits for its dependency never stops.
+// checkShutdown stops all nodes in order, and checks that each one exits. The faults in these tests
+// never end by themselves, so a node that waited for its dependency would never exit.
 func (l *lab) checkShutdown() {
 	l.T.Helper()
 	for _, n := range l.Running() {

@@ -55,8 +55,8 @@ func (l *logLines) has(node, text string) bool {
 	})
 }
 
-// checkReports checks that the leader reaches all members, and that each node and the leader say
-// whether the node's seal fails.
+// checkReports checks that the leader can reach all members. It also checks that each node's seal
+// is reported as failing, both by that node and by the leader, exactly if `failing` is true.
 func (l *lab) checkReports(failing bool) {
 	l.T.Helper()
 	warnings := must(l.Login("alice").Cluster().Status(l.T.Context(), &hizov1.StatusRequest{})).GetWarnings()
@@ -77,7 +77,8 @@ func (l *lab) checkReports(failing bool) {
 
 var hour = flag.Bool("hour", false, "simulate an hour without seals, which takes about 30 s of CPU time")
 
-// All seals hang, and then refuse: for six minutes each, or for half an hour each with -hour.
+// The seals of all nodes first hang, and then reject requests. Each phase lasts six minutes, or
+// half an hour with the -hour flag.
 func TestLongOutageOfSeals_Slow(t *testing.T) {
 	// In each round the cluster is idle for longer than fsm.MaxClockStep.
 	rounds, idle := []mode{hangs, refuses}, 6*time.Minute
@@ -85,7 +86,8 @@ func TestLongOutageOfSeals_Slow(t *testing.T) {
 		rounds, idle = []mode{hangs, hangs, hangs, refuses, refuses, refuses}, 10*time.Minute
 	}
 	var log logLines
-	// The WAN profile has fewer heartbeats, which are most of this test's work.
+	// Use the WAN profile, because it sends fewer heartbeats. Heartbeats account for most of this
+	// test's work.
 	opts := clustertest.Options{Profile: cluster.WAN, Logger: slog.New(slog.NewTextHandler(&log, nil))}
 	simulate(t, opts, func(t *testing.T, l *lab, seals *fault) {
 		leader, ctx := l.Leader(), t.Context()
@@ -107,7 +109,7 @@ func TestLongOutageOfSeals_Slow(t *testing.T) {
 			}
 			l.checkService()
 			l.checkReports(true)
-			// The allowance is for the clients that this test leaves open.
+			// Allow some extra goroutines for the clients that this test leaves open.
 			if now := runtime.NumGoroutine(); now > goroutines+400 || seals.hanging.Load() > 50 {
 				t.Fatalf("the seal %s: %d goroutines became %d, and %d wait for a seal", m, goroutines, now,
 					seals.hanging.Load())
@@ -135,7 +137,8 @@ func TestLongOutageOfSeals_Slow(t *testing.T) {
 	})
 }
 
-// These events need no seal, or wait for it without stopping the service.
+// Each of these events happens while all seals are failing. It must either work without a seal, or
+// wait for the seal while the cluster keeps serving.
 func TestEventsWithoutSeals_Slow(t *testing.T) {
 	events := map[string]func(t *testing.T, l *lab, seals *fault){
 		"the leader crashes": func(_ *testing.T, l *lab, _ *fault) {
@@ -145,7 +148,7 @@ func TestEventsWithoutSeals_Slow(t *testing.T) {
 			l.checkShutdown()
 		},
 		"an operator transfers leadership": func(t *testing.T, l *lab, _ *fault) {
-			// The seals have only just failed, so the nodes still report that they work.
+			// The seals have only just failed, so the nodes still report their seals as healthy.
 			leader := l.Leader()
 			for _, to := range []string{"", "n1", "n2", "n3"} {
 				if err := leader.TransferLeadership(t.Context(), to); err == nil || !leader.IsLeader() {

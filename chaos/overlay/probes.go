@@ -8,9 +8,9 @@ func imports(file string) Edit {
 	return Edit{File: file, Old: "import (\n", New: "import (\n\t\"github.com/hizo/hizo/chaos/probe\"\n"}
 }
 
-// Probes are the source changes that add package probe to hizod: failpoints, an adjustable clock,
-// and a seal that can fail. They also lower some limits, so that member removal and snapshot
-// installation can happen within a short run.
+// Probes lists the source edits that add the hooks of package probe to hizod: failpoints, an
+// adjustable clock, and a seal that can fail. The edits also lower some limits, so that member
+// removal and snapshot installation can happen within a short run.
 var Probes = []Edit{
 	imports("cluster/logstore/store.go"),
 	{

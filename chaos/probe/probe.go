@@ -57,7 +57,8 @@ func Open(path string) (*Control, error) {
 	return (*Control)(unsafe.Pointer(&page[0])), nil
 }
 
-// Arm makes the process kill itself at a failpoint, after passing it unharmed `pass` times.
+// Arm makes the process kill itself at the named failpoint. The first `pass` hits of the failpoint
+// have no effect.
 func (c *Control) Arm(point string, pass int) {
 	c.pass.Store(int64(pass))
 	c.armed.Store(uint64(pointNumbers()[point]))

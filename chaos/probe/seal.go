@@ -19,13 +19,14 @@ const (
 	SealRefuses          // calls fail at once
 )
 
-// sealTimeout is the default of pkcs11.Config.Timeout.
+// sealTimeout is how long a hanging seal call blocks. It equals the default of
+// pkcs11.Config.Timeout.
 const sealTimeout = 10 * time.Second
 
 // SetSeal changes how the process's seal responds.
 func (c *Control) SetSeal(mode SealMode) { c.seal.Store(uint64(mode)) }
 
-// SealFailures returns how many calls of the seal have hung or were refused.
+// SealFailures returns the number of seal calls that were made to hang or fail.
 func (c *Control) SealFailures() uint64 { return c.sealFailures.Load() }
 
 // WrapSeal returns a seal that behaves like s, unless Control.SetSeal makes it fail.
@@ -36,7 +37,9 @@ func WrapSeal(s seal.Seal) seal.Seal {
 	return s
 }
 
-// enterSeal returns nil once a call may reach the seal, or else the error of the call.
+// enterSeal injects the current SealMode into a seal call. It returns nil if the call may proceed
+// to the real seal. Otherwise it returns the error with which the call must fail, possibly after
+// blocking.
 func (c *Control) enterSeal(ctx context.Context) error {
 	if SealMode(c.seal.Load()) != SealWorks {
 		c.sealFailures.Add(1)

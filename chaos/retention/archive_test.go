@@ -127,7 +127,8 @@ func TestMembersOverTheGap_Slow(t *testing.T) {
 		t.Errorf("verified from record %d on, with %d signers: %v", r.First, len(r.State.Signers), err)
 	}
 
-	// A verifier whose saved state lies in the pruned range catches up by reading the archive.
+	// A verifier may have saved its state at a record that has since been pruned. It catches up by
+	// reading the archive.
 	_, err = w.verify(early.State)
 	wantError(t, err, "the nodes have the records from "+strconv.FormatUint(all, 10)+" (20")
 	caughtUp, err := w.verifyArchive(early.State)

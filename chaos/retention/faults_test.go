@@ -20,8 +20,8 @@ func (w *fixture) putArchive(name, dir string, lock time.Duration) error {
 	return err
 }
 
-// Records are pruned only when every archive has them, because a damaged archive can be repaired
-// only while the nodes still hold the records.
+// Audit records are pruned only after every archive has stored them, because a damaged archive can
+// be repaired only while the nodes still hold the records.
 func TestEveryArchiveHasToShowTheRecords(t *testing.T) {
 	w, size := archived(t, 1)
 	check(t, w.putArchive("sound", w.dir, 365*day))
@@ -73,8 +73,8 @@ func TestRecordsOfAWrongClockAreDropped(t *testing.T) {
 	w.pruned(misdated)
 }
 
-// The leader may store an archive object but fail to record it in the cluster's state. Its retries
-// must then not store more copies, because locked objects cannot be deleted.
+// The leader may store an archive object but then fail to record it in the cluster's state. Retries
+// must not store more copies of the object, because locked objects cannot be deleted.
 func TestUnrecordedObjectIsStoredOnce(t *testing.T) {
 	t.Parallel()
 	w := start(t, 3)

@@ -141,7 +141,8 @@ func (w *fixture) later(d time.Duration) uint64 {
 	return size
 }
 
-// reach waits until a counter reaches want. It keeps waiting as long as the counter grows.
+// reach waits until the counter that `number` returns reaches want. It does not time out as long as
+// the counter keeps growing.
 func (w *fixture) reach(what string, want uint64, number func() uint64) {
 	w.t.Helper()
 	defer func() {
@@ -178,8 +179,8 @@ func (w *fixture) pruned(size uint64) {
 	w.reach("records to be dropped", size, func() uint64 { return w.store().AuditFirst() })
 }
 
-// held waits for the sink to report an error that contains reason, and checks that no record was
-// pruned.
+// held waits for the sink to report an error that contains reason. It then checks that pruning was
+// held back, so that no record was deleted.
 func (w *fixture) held(reason string) {
 	w.t.Helper()
 	defer func() { w.t.Log("the sink says:", w.failure()) }()

@@ -110,8 +110,8 @@ func TestS3ArchiveCatchesUp(t *testing.T) {
 func TestS3Trial(t *testing.T) {
 	t.Parallel()
 	s := startS3(t)
-	// versitygw enforces object locks. A proxy simulates a store that does not, by falsely
-	// reporting success for one HTTP method.
+	// versitygw enforces object locks. To simulate a store that ignores them, a proxy turns the
+	// error responses for one HTTP method into successes.
 	var yes atomic.Value
 	yes.Store("")
 	proxy := httputil.NewSingleHostReverseProxy(s.admin.EndpointURL())

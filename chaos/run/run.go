@@ -228,7 +228,7 @@ func progress(ctx context.Context, rec *history.Recorder, redis bool) error {
 
 // newPlan returns a plan with the faults that the options ask for and the testbed supports.
 func (o options) newPlan(seed uint64, in topology) *fault.Plan {
-	// The shorter outage lasts longer than a call of a seal can hang.
+	// Even the shorter of the two outage durations exceeds the timeout of a hanging seal call.
 	names, outage := o.faults, 12*time.Second
 	if in.LongOutage {
 		names, outage = "seals-hang,seals-refuse", 130*time.Second

@@ -9,7 +9,7 @@ import (
 	"github.com/hizo/hizo/chaos/testbed"
 )
 
-// longRun is the least -duration of a run that includes the faults that take long.
+// longRun is the minimum -duration at which a run includes the faults marked as Long.
 const longRun = 20 * time.Second
 
 // topology describes the cluster of one chaos run.
@@ -18,8 +18,8 @@ type topology struct {
 	HSM    string
 	Probed bool // whether hizod is built with failpoints (package probe)
 	Disks  bool // whether the nodes use simulated disks
-	// LongOutage means that the run has one fault only: all seals fail for more than two minutes.
-	// Its followers forward connections to the leader.
+	// LongOutage means that the run has a single fault: all seals fail for more than two minutes.
+	// In such a run, followers forward client connections to the leader.
 	LongOutage bool
 }
 

@@ -27,7 +27,8 @@ type CLI struct {
 	env  []string
 }
 
-// NewCLI returns a CLI for the program Config.Hizo. If token is empty, it is not logged in.
+// NewCLI returns a CLI that runs the program Config.Hizo with the given token. If token is empty,
+// the CLI is not logged in.
 func (c *Cluster) NewCLI(token string) (*CLI, error) {
 	dir, err := os.MkdirTemp(c.Dir, "cli-")
 	if err != nil {
@@ -43,7 +44,8 @@ func (c *Cluster) NewCLI(token string) (*CLI, error) {
 	}}, err
 }
 
-// Run runs one command and returns its standard output. An error includes its standard error.
+// Run runs one hizo command and returns its standard output. If the command fails, the error
+// includes the command's standard error.
 func (c *CLI) Run(ctx context.Context, stdin string, args ...string) ([]byte, error) {
 	argv := slices.Concat(c.Prefix, []string{c.hizo}, args)
 	cmd := exec.CommandContext(ctx, argv[0], argv[1:]...)
@@ -56,8 +58,8 @@ func (c *CLI) Run(ctx context.Context, stdin string, args ...string) ([]byte, er
 	return out, err
 }
 
-// Status returns what `hizo status` prints, even if it exits with an error because the cluster is
-// down. The timeout is that of its requests.
+// Status returns the output of `hizo status`, even if the command exits with an error because the
+// cluster is down. The timeout applies to the command's requests.
 func (c *CLI) Status(ctx context.Context, timeout time.Duration) (*hizov1.GetOverviewResponse, error) {
 	out, failed := c.Run(ctx, "", "status", "--json", "--timeout", fmt.Sprint(int(timeout.Seconds()), "s"))
 	status := &hizov1.GetOverviewResponse{}

@@ -182,8 +182,8 @@ func (c *Cluster) Client(token string) (*client.Client, error) {
 	return client.New(cfg)
 }
 
-// PauseClients holds back the calls of Admin and of all clients from Client and JobClient, until
-// the result is called. Their deadlines keep running.
+// PauseClients blocks the calls of c.Admin and of all clients created by Client and JobClient,
+// until resume is called. The deadlines of blocked calls are not extended.
 func (c *Cluster) PauseClients() (resume func()) {
 	c.clientGate.Lock()
 	return c.clientGate.Unlock

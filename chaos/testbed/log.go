@@ -38,8 +38,9 @@ func (n *Node) pipeLog() (w *os.File, copied <-chan struct{}, err error) {
 	return w, done, nil
 }
 
-// BlockLog stops reading the pipe of the running process's standard output and standard error, and
-// fills it. Calling the result resumes reading. Do not stop the node in between.
+// BlockLog makes the running process block when it writes to standard output or standard error. It
+// stops reading the process's output pipe and fills that pipe. Call unblock to resume reading. Do
+// not stop the node before then.
 func (n *Node) BlockLog() (unblock func(), err error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()

@@ -17,7 +17,7 @@ import (
 )
 
 // MarkDestroyed records that a fault is about to destroy a node's disk. It returns false if the
-// cluster cannot tolerate losing another node. The caller must then leave the disk alone.
+// cluster cannot tolerate losing another node. In that case, the caller must not destroy the disk.
 func (c *Cluster) MarkDestroyed(n *Node, how string) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()

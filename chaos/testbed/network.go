@@ -92,7 +92,8 @@ func (n *Network) Heal() error {
 	return n.Set("")
 }
 
-// Dropped returns how many packets the rules of a fault have dropped. The fault must have ended.
+// Dropped returns the number of packets that a fault's rules have dropped. Call it only after the
+// fault has ended.
 func (n *Network) Dropped(fault string) int {
 	n.mu.Lock()
 	defer n.mu.Unlock()

@@ -37,8 +37,9 @@ type Node struct {
 	cmd     *exec.Cmd
 	done    chan struct{}
 	paused  bool // whether the process is paused by SIGSTOP
-	// These fields count exits of the process: unexpected exits, exits while AllowExit was in
-	// effect, and exits while AllowSelfKill was in effect.
+	// These fields count the exits of the process. crashes counts unexpected exits. allowedExits
+	// and selfKills count the exits while AllowExit and AllowSelfKill, respectively, were in
+	// effect.
 	crashes      int
 	allowedExits int
 	selfKills    int
@@ -135,9 +136,9 @@ func (n *Node) Start(extra ...string) error {
 	return nil
 }
 
-// repairToken restores SoftHSM's token file if a killed process has left it incomplete. SoftHSM
-// 2.6.1 truncates and rewrites that file at every login, whereas a real HSM survives a crash of its
-// client. The caller must hold n.mu.
+// repairToken restores SoftHSM's token file if a killed process left it incomplete. SoftHSM 2.6.1
+// truncates and rewrites that file at every login, so a crash can corrupt it. A real HSM does not
+// have this problem. The caller must hold n.mu.
 func (n *Node) repairToken() error {
 	paths, _ := filepath.Glob(n.Path("hsm", "tokens", "*", "token.object")) // the pattern is valid
 	for _, path := range paths {

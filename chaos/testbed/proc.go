@@ -31,8 +31,8 @@ func CPUTime(pid int) (time.Duration, error) {
 	return time.Duration(t.Nano()), err
 }
 
-// MeasureIdle returns a function that reports which fraction of the time since this call the
-// machine's CPUs were idle, from 0 to 1 (see /proc/uptime in proc(5)).
+// MeasureIdle starts measuring the idle time of the machine's CPUs. The returned function reports
+// the idle fraction since the start, from 0 to 1 (see /proc/uptime in proc(5)).
 func MeasureIdle() func() float64 {
 	read := func() (up, idle float64) {
 		text, _ := os.ReadFile("/proc/uptime")

@@ -13,17 +13,18 @@ import (
 // throttlePeriod is the default period of a container's CPU limit on Linux.
 const throttlePeriod = 100 * time.Millisecond
 
-// throttleScript alternately pauses and resumes processes until its standard input is closed. It is
-// a process of its own, because a goroutine would be delayed by the load that this process
-// generates. The arguments are the seconds to run, the seconds to pause, and the process IDs.
+// throttleScript is a shell script that alternately pauses and resumes processes until its standard
+// input is closed. It runs as a separate process, because a goroutine would be delayed by the load
+// that this program generates. The arguments are the seconds to run, the seconds to pause, and the
+// process IDs.
 const throttleScript = `run=$1 pause=$2; shift 2
 wait_for() { read -rt "$1"; [ $? -gt 128 ]; }
 while wait_for "$run" && kill -STOP "$@" && wait_for "$pause"; do kill -CONT "$@"; done
 kill -CONT "$@"`
 
-// Throttle lets the nodes' current processes run only for the given part of every 100 ms, as a
-// container's CPU limit does. If `together` is true, all nodes run at the same moments. Calling the
-// result lets the nodes run freely again.
+// Throttle lets the nodes' current processes run only for the duration `part` in every 100 ms, as a
+// container's CPU limit does. If `together` is true, all nodes run and pause at the same times.
+// Call stop to remove the limit.
 func Throttle(nodes []*Node, part time.Duration, together bool) (stop func()) {
 	size := 1
 	if together {
@@ -60,7 +61,7 @@ func tokenBucket(device string, kbit int) []string {
 	}
 }
 
-// LimitBandwidth limits the traffic to a node, in kbit/s. Calling the result removes the limit.
+// LimitBandwidth limits the traffic to a node to kbit kbit/s. Call lift to remove the limit.
 func LimitBandwidth(n *Node, kbit int) (lift func() error, err error) {
 	device := fmt.Sprint("veth", n.Number)
 	return func() error { return run("tc", "qdisc", "del", "dev", device, "root") },
@@ -68,8 +69,8 @@ func LimitBandwidth(n *Node, kbit int) (lift func() error, err error) {
 }
 
 // NewSlowClient creates a network namespace whose link to the nodes has the given bandwidth in each
-// direction, in kbit/s. It returns the command-line prefix that runs a program there. Only one
-// can exist at a time. Call `remove` afterward, even after an error.
+// direction, in kbit/s. It returns the command-line prefix that runs a program in that namespace.
+// Only one such namespace can exist at a time. Call `remove` afterward, even after an error.
 func NewSlowClient(kbit int) (prefix []string, remove func() error, err error) {
 	remove = func() error {
 		return errors.Join(run("ip", "link", "del", "vethslow"), run("ip", "netns", "del", "slow"))
@@ -79,7 +80,8 @@ func NewSlowClient(kbit int) (prefix []string, remove func() error, err error) {
 		{"ip", "link", "add", "vethslow", "type", "veth", "peer", "name", "eth0", "netns", "slow"},
 		{"ip", "link", "set", "vethslow", "master", "br0", "up"},
 		{"ip", "-n", "slow", "addr", "add", Addr(200) + "/24", "dev", "eth0"},
-		// Keep the MAC address, because the nodes may remember that of an earlier client.
+		// Always use the same MAC address, because the nodes may have cached the MAC address of an
+		// earlier slow client.
 		{"ip", "-n", "slow", "link", "set", "eth0", "address", "02:00:00:00:00:c8", "up"},
 		append([]string{"tc"}, tokenBucket("vethslow", kbit)...),
 		append([]string{"tc", "-n", "slow"}, tokenBucket("eth0", kbit)...),

@@ -9,7 +9,8 @@ import (
 	"github.com/hizo/hizo/chaos/history"
 )
 
-// backupTimeout is the timeout of a backup. Status lists a backup that ran out of time as failed.
+// backupTimeout is the timeout of one backup. `hizo status` reports a backup that timed out as
+// failed.
 const backupTimeout = time.Minute
 
 // backups creates backups in a loop. In each history event, Key is the backup's name and Value is

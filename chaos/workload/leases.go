@@ -78,8 +78,8 @@ func (w *Workload) leases(ctx context.Context, rng *rand.Rand) {
 	}
 }
 
-// The `issuing` type wraps a lease client to capture the audit sequence number of each issued
-// lease. The `leases` package does not expose that number.
+// issuing wraps a lease client to capture the audit sequence number of each issued lease. The
+// `leases` package does not expose that number.
 type issuing struct {
 	hizov1.LeaseServiceClient
 	audit uint64

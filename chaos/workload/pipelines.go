@@ -21,8 +21,8 @@ const (
 // reference returns the reference to the value of a secret (VAULT/PATH).
 func reference(key string) string { return "hizo://" + key + "#v" }
 
-// createPipeline creates a pipeline with its variables, in the vault of the workload VAULT/NAME
-// that runs it. It also creates the workload.
+// createPipeline creates the workload VAULT/NAME, and a pipeline with the given variables for that
+// workload to run. The pipeline is in the workload's vault.
 func createPipeline(
 	ctx context.Context, c *client.Client, name, workload string, variables ...*hizov1.PipelineVariable,
 ) error {

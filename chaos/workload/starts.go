@@ -30,9 +30,9 @@ const (
 	audience  = "chaos"
 	day       = 24 * 3600 // in seconds
 
-	// burst is the name of the workload, login binding, pipeline and vault used by jobs that start
-	// in a burst. Their secret never changes, because checking the linearizability of hundreds of
-	// concurrent reads would otherwise take too long.
+	// burst is the name of the workload, login binding, pipeline and vault for the jobs that start
+	// in a burst. Their secret never changes. If it did, checking the linearizability of hundreds
+	// of concurrent reads would take too long.
 	burst    = "burst"
 	burstJob = burst + "/" + burst
 
@@ -175,8 +175,8 @@ func (w *Workload) start(
 	return e, token
 }
 
-// sweeps starts jobs continuously, while an administrator keeps changing the jobs' login binding
-// and pipeline.
+// sweeps continuously starts jobs of the check.Sweep workload, while an administrator keeps
+// changing the jobs' login binding and pipeline.
 func (w *Workload) sweeps(ctx context.Context, seed uint64) {
 	var subject atomic.Pointer[string] // the JWT subject accepted by the most recently created binding
 	var jobs sync.WaitGroup
@@ -240,8 +240,8 @@ func (w *Workload) administer(ctx context.Context, subject *atomic.Pointer[strin
 	}
 }
 
-// insist retries a change with the same request ID until it is acknowledged or ctx is done. This
-// ensures that the change cannot take effect after a later change.
+// insist retries a change with the same request ID until the change is acknowledged or ctx is done.
+// Waiting for the acknowledgment ensures that the change cannot take effect after a later one.
 func (w *Workload) insist(ctx context.Context, kind, what string, change func(context.Context) error) {
 	request := client.NewRequestID()
 	for ctx.Err() == nil {

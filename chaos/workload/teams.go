@@ -14,7 +14,8 @@ import (
 	"github.com/hizo/hizo/chaos/history"
 )
 
-// Two teams have a delegated vault each. The first shares a secret with the second's job.
+// The run has two teams, each with a delegated vault. givingTeam shares a secret with the job of
+// receivingTeam.
 const (
 	givingTeam    = "nlp"
 	receivingTeam = "vision"

@@ -69,8 +69,8 @@ func (w *Workload) StartWatches(ctx context.Context) (finish func(context.Contex
 			return []string{err.Error()}
 		}
 		defer c.Close()
-		// Write the marker secret, and then read it back. The audit log export stops at the last
-		// read, so this read ensures that the export includes the write.
+		// Write the marker secret, and then read it back. The run exports the audit log only up to
+		// the last read, so this read ensures that the export includes the write.
 		put := w.Record.Begin(history.Event{
 			Client: "watch", Principal: asAdmin, Kind: history.Put, Key: Vault + "/" + marker, Value: marker,
 		})

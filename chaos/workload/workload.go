@@ -1,5 +1,5 @@
-// Package workload has the clients of a chaos run. Each client repeats one kind of call and records
-// every call with its result. Package check judges the results later.
+// Package workload implements the clients of a chaos run. Each client repeats one kind of call, and
+// records every call with its result. Package check verifies the results later.
 package workload
 
 import (
@@ -37,8 +37,8 @@ const (
 	job     = Vault + "/job"
 )
 
-// callTimeout is the timeout of one API call. Every call needs one, because the client keeps
-// waiting for a slow node.
+// callTimeout is the timeout of one API call. Every call needs a timeout, because the client would
+// otherwise keep waiting for a slow node.
 const callTimeout = 4 * time.Second
 
 // passwordTimeout is the timeout of a password login. It is long because password hashing is slow

@@ -64,8 +64,8 @@ func VerifyArchive(ctx context.Context, dir fs.FS, from State) (Report, error) {
 	return all, nil
 }
 
-// verifyObject verifies an archive object, continuing from the given state. If the state is already
-// past the object's last record, verification starts from Trust.InitialState instead.
+// verifyObject verifies an archive object, continuing from `state`. If `state` already covers all
+// of the object's records, verification starts from Trust.InitialState instead.
 func verifyObject(dir fs.FS, name string, state State) (Report, error) {
 	var first, last uint64
 	if _, err := fmt.Sscanf(name, "%d-%d-", &first, &last); err != nil {

@@ -25,8 +25,8 @@ type BackupReport struct {
 }
 
 // VerifyBackup reads a whole backup and verifies it offline, without any secret key. A backup is
-// valid if the trusted cluster's audit log records it, and a majority of the members signed that
-// log. VerifyBackup cannot detect whether a newer backup exists.
+// valid if it is recorded in the audit log of the cluster that `trust` identifies, and a majority
+// of the members signed that log. VerifyBackup cannot detect whether a newer backup exists.
 func VerifyBackup(r io.Reader, trust Trust) (BackupReport, error) {
 	file, err := backup.NewReader(r)
 	if err != nil {
@@ -88,13 +88,13 @@ func (b *BackupReport) check(p backup.Proof, trust Trust) error {
 	return nil
 }
 
-// followChain verifies a chain of checkpoints, starting from a record whose hash is in the trust
-// file. Each link also holds the records that added or removed members. Those records determine who
-// must sign the next checkpoint.
+// followChain verifies a chain of checkpoints, starting from an audit record whose hash is in the
+// trust file. Each link of the chain also holds the audit records that added or removed members.
+// Those records determine who must sign the next checkpoint.
 //
-// followChain cannot detect that a membership record was omitted from the chain. This is harmless:
-// to exploit an omission, an attacker needs the keys of a majority of the earlier members, and
-// could then forge the whole log anyway.
+// followChain cannot detect that a membership record was omitted from the chain. This is harmless.
+// To exploit an omission, an attacker needs the keys of a majority of the earlier members, and with
+// those keys could forge the whole log anyway.
 func followChain(chain []backup.Link, trust Trust) (State, tlog.Hash, error) {
 	state := trust.InitialState()
 	live := Signers{}
@@ -203,8 +203,8 @@ func (s *State) applyMembership(r Record, hash tlog.Hash, live Signers) error {
 	case actionRemove:
 		delete(live, node)
 		if slices.Contains(s.Restores, hash) {
-			// The trust file lists this removal, so the set of signers changes without waiting for
-			// the next checkpoint.
+			// The trust file lists the hash of this member removal, so the removal needs no
+			// signatures. Update the signers now, instead of at the next checkpoint.
 			s.Signers, s.removal = maps.Clone(live), nil
 		} else {
 			s.removal = &hash
@@ -228,16 +228,16 @@ func (s *State) applyMembership(r Record, hash tlog.Hash, live Signers) error {
 	}
 	live[node] = key
 	if r.Action != actionApprove {
-		// The trust file confirms genesis and restore records, so the set of signers changes
-		// without waiting for the next checkpoint.
+		// The trust file lists the hashes of genesis and restore records, so these records need no
+		// signatures. Update the signers now, instead of at the next checkpoint.
 		s.Signers = maps.Clone(live)
 	}
 	return nil
 }
 
-// checkQuorum checks that a majority of s.Signers signed the checkpoint n. If a removal left too
-// few signers for a majority, it checks instead that the trust file lists the removal record's
-// hash.
+// checkQuorum checks that a majority of s.Signers signed the checkpoint n. After a member removal,
+// too few of those signers may remain to form a majority. In that case, checkQuorum instead
+// requires the trust file to list the hash of the removal record.
 func (s *State) checkQuorum(n Note, live Signers) error {
 	err := n.CheckSignatures(s.Signers, live)
 	if err == nil || s.removal == nil || n.CheckSignatures(live, nil) != nil {
@@ -302,8 +302,8 @@ func parseSigner(action, detail string) (cluster, node string, key []byte, resto
 	return cluster, node, key, restore, nil
 }
 
-// Origin returns the name of the audit log, which is the first line of each checkpoint that follows
-// this state.
+// Origin returns the name of the audit log as of state s. The name is the first line of each later
+// checkpoint.
 func (s State) Origin() string {
 	if s.Restore != "" {
 		return Origin(s.Cluster) + "/" + s.Restore

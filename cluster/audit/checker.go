@@ -8,8 +8,8 @@ import (
 //go:embed checker.html
 var checker string
 
-// Checker returns a self-contained HTML page that works offline. It does in a browser what
-// CheckProof and State.CheckCheckpoint do.
+// Checker returns a self-contained HTML page that verifies audit proofs offline. The page performs
+// the same checks in the browser as CheckProof and State.CheckCheckpoint.
 func Checker() string { return checker }
 
 // CheckerScript returns the script of the Checker page, for embedding in another page with the same

@@ -138,8 +138,8 @@ func CheckSignature(pkix, text []byte, s Signature) error {
 }
 
 // CheckSignatures checks that every signature on the note is valid, and that a majority of the
-// nodes in `signers` signed it. Nodes that appear only in `newer`, the membership after a change,
-// may sign but do not count toward the majority.
+// nodes in `signers` signed the note. `newer` is the set of members after a membership change.
+// Nodes that appear only in `newer` may sign, but do not count toward the majority.
 func (n Note) CheckSignatures(signers, newer Signers) error {
 	text := n.Text()
 	seen := make(map[string]bool)

@@ -199,9 +199,10 @@ func LeafOfLine(line []byte) ([]byte, bool) {
 type Trust struct {
 	Cluster string
 	Genesis tlog.Hash
-	// Restores lists the hashes of membership changes that are trusted without signatures from a
-	// majority of the previous members. Such a change is a restore from a backup, a recovery from
-	// quorum loss, or a removal that leaves no majority.
+	// Restores lists the hashes of the audit records of membership changes that a majority of the
+	// previous members could not sign. The verifier trusts these records anyway. Such a change is a
+	// restore from a backup, a recovery from quorum loss, or a member removal that leaves too few
+	// members for a majority.
 	Restores []tlog.Hash
 }
 

@@ -12,8 +12,8 @@ import (
 	"github.com/hizo/hizo/cluster/backup"
 )
 
-// Start summarizes the records that precede an export, so that a trust file is enough to verify the
-// export.
+// Start summarizes the audit records that precede an export. With it, the export can be verified
+// from a trust file alone, without those records.
 type Start struct {
 	// Edge holds the root hashes of the complete Merkle subtrees over the preceding records,
 	// largest first.
@@ -32,9 +32,10 @@ func NewWriterWithStart(w io.Writer, trust Trust, from uint64, start Start) (*Wr
 	return e, e.line(h)
 }
 
-// applyStart advances the verifier to the sequence number at which the export begins. The hashes in
-// s.Edge stay untrusted until they lead to a signed root hash. A resumed verification keeps its own
-// member list, because s.Chain could omit a membership change.
+// applyStart advances the verifier to `from`, the sequence number at which the export begins. The
+// hashes in s.Edge stay untrusted until the Merkle tree built on them matches a signed root hash.
+// If verification resumes from a saved state, it keeps that state's member list, because s.Chain
+// could omit a membership change.
 func (v *verifier) applyStart(from uint64, s *Start) error {
 	state, root, err := followChain(s.Chain, v.state.trust())
 	if err != nil {
@@ -56,8 +57,8 @@ func (v *verifier) applyStart(from uint64, s *Start) error {
 	return v.checkKnownRoot()
 }
 
-// checkKnownRoot compares the tree's root hash with the signed root hash v.root. It does nothing
-// unless the tree's size equals v.known, the size that was signed.
+// checkKnownRoot compares the tree's root hash with the signed root hash v.root. It compares them
+// only when the tree's size equals v.known, the size that was signed.
 func (v *verifier) checkKnownRoot() error {
 	if v.tree.size != v.known {
 		return nil

@@ -48,8 +48,9 @@ type State struct {
 	// Origin).
 	Restore string `json:"restore,omitempty"`
 
-	// removal is the hash of the latest member removal record after the newest checkpoint. It is
-	// nil if there was no removal, or if the trust file already lists the hash.
+	// removal is the hash of the most recent audit record that removed a member, if that record
+	// follows the newest checkpoint. It is nil if there is no such record, or if the trust file
+	// already lists the hash.
 	removal *tlog.Hash
 }
 
@@ -76,9 +77,9 @@ const maxLine = 4 << 20
 // become a member in an earlier record. Any modified byte is detected. An invalid export yields a
 // *VerifyError, and any other error is a read error.
 //
-// For a first verification, pass the result of Trust.InitialState as `from`. An export with
-// Header.Start set may then begin at any record, whose sequence number is returned in Report.First.
-// With any other state, the export must continue from that state without a gap.
+// For a first verification, pass the result of Trust.InitialState as `from`. An export that has
+// Header.Start may then begin at any record, and Report.First holds that record's sequence number.
+// If `from` is any other state, the export must continue from that state without a gap.
 func Verify(r io.Reader, from State) (Report, error) {
 	return VerifyWithProgress(r, from, func(State) error { return nil })
 }
@@ -109,8 +110,8 @@ type verifier struct {
 	live  Signers // cluster members as of the newest record
 	tree  tree
 
-	// `known` is the size, and `root` the root hash, of a Merkle tree whose signatures were already
-	// verified. The first `known` records are authentic if they hash to `root`.
+	// known and root are the size and the root hash of a Merkle tree whose signatures have already
+	// been verified. The first `known` records are authentic if they hash to `root`.
 	known uint64
 	root  tlog.Hash
 	note  string // signed checkpoint for `known` and `root`, if it came from the export's header
@@ -218,7 +219,7 @@ func (v *verifier) verifyHeader() error {
 	return v.out.write(line)
 }
 
-// checkCanonical checks that the line is the canonical encoding of its content.
+// checkCanonical checks that line is the canonical encoding of the value `meant`.
 func (v *verifier) checkCanonical(line []byte, meant any) error {
 	want, err := encodeLine(meant)
 	if err != nil {

@@ -363,8 +363,8 @@ func TestFindsARewrittenHistory(t *testing.T) {
 	})
 }
 
-// forged modifies a checkpoint and then signs it. In contrast, altered modifies a checkpoint after
-// it was signed.
+// forged writes a checkpoint that is modified first and signed afterward. In contrast, the method
+// `altered` modifies a checkpoint that is already signed.
 func (l *testLog) forged(a, b *node, change func(*audit.Checkpoint)) {
 	c := l.state()
 	change(&c)
@@ -503,8 +503,8 @@ func FuzzVerify(f *testing.F) {
 	})
 }
 
-// A restore starts a new log with a new signer. The verifier accepts the record of the restore only
-// if the trust file confirms it.
+// A restore from a backup starts a new audit log with a new signer. The verifier accepts the
+// restore's audit record only if the trust file lists its hash.
 func TestRestoreInTheLog(t *testing.T) {
 	a, r, thief := newNode(t, "n1"), newNode(t, "r1"), newNode(t, "n1")
 	const id = "0011223344556677"
@@ -555,8 +555,8 @@ func TestRestoreInTheLog(t *testing.T) {
 	}
 }
 
-// A recovery from quorum loss removes most signers. The remaining signers are too few to confirm
-// the removal, but a trust file can confirm it.
+// A recovery from quorum loss removes most signers. The remaining signers are too few to sign for
+// that change, so the verifier accepts it only if the trust file lists it.
 func TestRecoveryInTheLog(t *testing.T) {
 	a, b, c := newNode(t, "n1"), newNode(t, "n2"), newNode(t, "n3")
 	recovered := func(detail string, by *node) *testLog {
@@ -606,8 +606,8 @@ func TestRecoveryInTheLog(t *testing.T) {
 	}
 }
 
-// Removals that leave no majority (one of two members remains, or two of five) cannot be confirmed
-// by signatures. A trust file can confirm them.
+// Some removals leave too few members for a majority, as when one of two members remains, or two of
+// five. Signatures cannot confirm such a removal, so the trust file must list it.
 func TestRemovalsWithoutQuorum(t *testing.T) {
 	a, b, c := newNode(t, "n1"), newNode(t, "n2"), newNode(t, "n3")
 	removed := func(sign func(l *testLog), gone ...*node) *testLog {
@@ -650,12 +650,14 @@ func TestRemovalsWithoutQuorum(t *testing.T) {
 			t.Errorf("%s: with trust in it: %+v, %v", what, report, err)
 		}
 	}
-	// A majority remains but did not sign, so the error must not suggest trusting the removal.
+	// Here enough members remain for a majority, but they did not sign. So the error must not
+	// suggest adding the removal to the trust file.
 	l := removed(func(l *testLog) { l.checkpoint(b) }, c)
 	if _, err := l.verify(); err == nil || strings.Contains(err.Error(), "trust file") {
 		t.Errorf("a minority's signature: %v", err)
 	}
-	// Trusting a removal does not replace the missing signatures of the remaining members.
+	// Listing the removal in the trust file does not make up for the missing signatures of the
+	// remaining members.
 	trust := l.trust()
 	trust.Restores = append(trust.Restores, audit.LeafHash(l.leaves[4]))
 	if r, err := audit.ParseLeaf(l.leaves[4]); err != nil || r.Action != "remove" {

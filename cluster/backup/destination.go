@@ -74,7 +74,7 @@ const tempSuffix = ".tmp"
 // by a node that crashed.
 const staleAge = 24 * time.Hour
 
-// Syncing or deleting a large file at once can stall Raft log writes on the same disk. A backup
+// Syncing or deleting a large file all at once can stall Raft log writes on the same disk. A backup
 // file is therefore synced every syncStep bytes, and deleted freeStep bytes at a time.
 const (
 	syncStep = 512 << 10

@@ -14,7 +14,7 @@ import (
 )
 
 // Writing a backup must leave few dirty pages in the page cache. The backup's final fsync has to
-// write them all, and meanwhile blocks the syncs of the Raft log.
+// write all dirty pages, and the Raft log's syncs are blocked until it finishes.
 func TestLittleOfABackupWaitsForTheDisk(t *testing.T) {
 	path := t.TempDir()
 	dir, err := backup.OpenDir(path)

@@ -87,8 +87,8 @@ type Header struct {
 
 	Threshold  int `json:"key_holders_needed"`
 	KeyHolders int `json:"key_holders"`
-	// Deal holds public commitments to the key holders' shares. A restore uses the commitments to
-	// detect a wrong share.
+	// Deal holds cryptographic commitments to the key holders' Shamir shares. The commitments are
+	// public. A restore uses them to detect a wrong share.
 	Deal []byte `json:"key_holders_deal"`
 	Key  []byte `json:"key"` // encryption key of this file, itself encrypted to the key holders' public key
 }
@@ -352,7 +352,7 @@ func (e *Reader) readLine(limit int) ([]byte, error) {
 }
 
 // next returns the ciphertext of the next chunk, or nil after the last chunk. The returned slice
-// stays valid during the following call, and is overwritten by the call after that.
+// stays valid across one more call to next. The second call overwrites it.
 func (e *Reader) next() ([]byte, error) {
 	var head [4]byte
 	if _, err := io.ReadFull(e.in, head[:]); err != nil {

@@ -57,7 +57,8 @@ type Options struct {
 
 	Clock  *Clock            // clock shared by all nodes; default: a new Clock
 	Clocks map[string]*Clock // per-node clocks that override Clock, by node ID
-	// whether each node is configured with the current addresses of the other nodes (its seeds)
+	// Seeds configures each node with the current addresses of the other nodes as its seed
+	// addresses.
 	Seeds           bool
 	Profile         cluster.Profile
 	CheckpointEvery time.Duration
@@ -93,9 +94,9 @@ func (c *Clock) Now() time.Time { return time.Now().Add(time.Duration(c.ahead.Lo
 // Advance sets the clock forward, or back if d is negative.
 func (c *Clock) Advance(d time.Duration) { c.ahead.Add(int64(d)) }
 
-// Loopback returns a random loopback address for one test cluster, so that other processes do not
-// take the port of a stopped node. It falls back to 127.0.0.1 if the system has no other loopback
-// address.
+// Loopback returns a random loopback IP address for one test cluster. With its own address, a
+// stopped node cannot lose its port to another process. Loopback falls back to 127.0.0.1 if the
+// system has no other loopback address.
 func Loopback() string {
 	own := fmt.Sprintf("127.%d.%d.%d", 1+rand.IntN(254), rand.IntN(256), 1+rand.IntN(254))
 	l, err := net.Listen("tcp", own+":0")
@@ -270,9 +271,9 @@ func (c *Cluster) Approve(id string) {
 	})
 }
 
-// Must commits a command on the leader, and fails the test unless the result is CodeOK. It retries
-// if the leader changes. If an earlier attempt may have been committed, CodeExists also counts as
-// success.
+// Must commits a command on the leader, and fails the test if the result is not CodeOK. It retries
+// if the leader changes. If an earlier attempt may have been committed, Must also accepts
+// CodeExists.
 func (c *Cluster) Must(cmd fsm.Command) fsm.Result {
 	c.T.Helper()
 	ctx, cancel := c.context()
@@ -289,8 +290,8 @@ func (c *Cluster) Must(cmd fsm.Command) fsm.Result {
 				c.unsealedLeader()
 				continue
 			}
-			// If a test advances the clock while the leader compares it with its peers' clocks, they
-			// seem to differ until the next comparison.
+			// If a test advances the clock while the leader is comparing its clock with its peers',
+			// the clocks appear skewed until the next comparison. Retry in that case.
 			if errors.Is(err, cluster.ErrClockSkew) && ctx.Err() == nil {
 				<-time.After(10 * time.Millisecond)
 				continue

@@ -43,7 +43,7 @@ func (n *MemoryNetwork) Listen(addr string) (net.Listener, error) {
 	return memoryListener{n.listeners[port], tcpAddr(port)}, err
 }
 
-// Dial implements transport.Network. The port must have had a listener.
+// Dial implements transport.Network. Listen must have been called for the port before.
 func (n *MemoryNetwork) Dial(ctx context.Context, addr string) (net.Conn, error) {
 	_, port, _ := net.SplitHostPort(addr)
 	n.mu.Lock()
@@ -92,7 +92,8 @@ type memoryConn struct {
 func (c memoryConn) LocalAddr() net.Addr  { return c.addr }
 func (c memoryConn) RemoteAddr() net.Addr { return c.addr }
 
-// Read reports a timeout as TCP does. After bufconn's own error, TLS would fail all later reads.
+// Read converts bufconn's timeout error to the error that a TCP connection returns. With bufconn's
+// own error, TLS would fail all later reads.
 func (c memoryConn) Read(b []byte) (int, error) {
 	n, err := c.Conn.Read(b)
 	if os.IsTimeout(err) {

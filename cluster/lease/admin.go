@@ -22,7 +22,8 @@ type Admin struct {
 	allowed outbound.Allowlist // where the credentials can be sent; nowhere in the zero Admin
 }
 
-// restrict returns the context for a call that uses the credentials.
+// restrict returns a context that limits outbound connections to the allowlist of a. Use it for
+// every call that sends these credentials.
 func (a Admin) restrict(ctx context.Context) context.Context {
 	return outbound.WithAllowlist(ctx, a.allowed)
 }
@@ -37,8 +38,9 @@ func (e *Engine) ReleaseAdmin(ctx context.Context, n cluster.Leader, role fsm.Le
 	return admin(ctx, cluster.NewTerm(n, 0, time.Now), role, 0, why)
 }
 
-// admin reads a version of the database administrator's credentials, or the current one if version
-// is 0. They are not cached, so leases keep working when that secret is rotated.
+// admin reads the given version of the database administrator's credentials, or the current version
+// if version is 0. The credentials are not cached, so leases keep working when that secret is
+// rotated.
 func admin(ctx context.Context, t *cluster.Term, role fsm.LeaseRole, version uint32, why string) (Admin, error) {
 	allowed, err := t.Allowlist(role.Vault)
 	if err != nil {
@@ -49,7 +51,8 @@ func admin(ctx context.Context, t *cluster.Term, role fsm.LeaseRole, version uin
 		&fsm.ReadVersions{Refs: []fsm.Ref{{Vault: role.Vault, Path: role.AdminPath, Version: version}}},
 		fsm.Audit{Action: ActionAdmin, Resource: where, Decision: fsm.Allowed, Detail: why})
 	if _, rejected := errors.AsType[*cluster.CodeError](err); rejected {
-		// The holder of a shared lease sees this error, so it must not name the secret.
+		// Do not name the admin secret in this error. If the lease role is shared, a lease holder
+		// from another vault sees the error.
 		return Admin{}, fmt.Errorf("%w: find its name with `hizo lease role show %s/%s`, and store its fields "+
 			"username and password with `hizo secret put`", ErrAdmin, role.Vault, role.Name)
 	}
@@ -60,7 +63,8 @@ func admin(ctx context.Context, t *cluster.Term, role fsm.LeaseRole, version uin
 }
 
 // maxEarlierAdmins limits how many earlier versions of an administrator's secret are read for one
-// lease, besides the version that created it. Each read adds an audit record.
+// lease, in addition to the version that was used to create the lease. Each read adds an audit
+// record.
 const maxEarlierAdmins = 10
 
 // retryAsOtherAdmins repeats a call for a lease that has failed with the current administrator of
@@ -108,8 +112,9 @@ func retryAsOtherAdmins(
 	return failure
 }
 
-// sameAccounts reports whether a user name means the same account under two revisions of a role.
-// Otherwise a drop could succeed only because it looks for the user in the wrong place.
+// sameAccounts reports whether a database user name refers to the same account under the revisions
+// a and b of a lease role. If it does not, dropping a user with the other revision could appear to
+// succeed, only because it looks for the user in the wrong place.
 func sameAccounts(a, b fsm.LeaseRole) bool {
 	location := func(r fsm.LeaseRole) map[string]string {
 		options := r.Config.Map()

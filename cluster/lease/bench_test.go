@@ -108,7 +108,8 @@ func (l latencies) String() string {
 		strconv.Itoa(len(l))
 }
 
-// measureReads lets callers read a secret as long as more returns true.
+// measureReads reads a secret from `callers` concurrent clients for as long as `more` returns true,
+// and returns the latencies.
 func (w *fixture) measureReads(more func(elapsed time.Duration) bool) latencies {
 	begin := time.Now()
 	var mu sync.Mutex

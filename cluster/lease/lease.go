@@ -3,14 +3,15 @@
 //
 // The following rules handle a crash of the leader.
 //
-// A user is created between two log records, which set the lease to "creating" and to "active".
-// After a crash in between, the lease expires at its deadline, and the user is dropped if it
-// exists.
+// The leader commits the lease as "creating", creates the user, and then commits the lease as
+// "active". If the leader crashes in between, the lease expires at its deadline, and the user is
+// dropped if it exists.
 //
 // The current leader retries dropping a user until the outcome is committed.
 //
-// A stopped leader's request to create a user may reach the database server late. So if the
-// creation was never confirmed, the user is dropped a second time, minutes later.
+// A former leader's request to create a user may reach the database server late, after the user has
+// been dropped. So if the creation was never confirmed, the user is dropped a second time, minutes
+// later.
 package lease
 
 import (
@@ -46,7 +47,8 @@ var ErrKind = errors.New("no such kind of target")
 
 // Config configures an Engine.
 type Config struct {
-	// user management implementations, by kind of database server (such as "redis")
+	// Users maps each kind of database server, such as "redis", to the implementation that manages
+	// its users.
 	Users         map[string]target.Users
 	Logger        *slog.Logger
 	DropTimeout   time.Duration // timeout for dropping one user; default 10 s
@@ -92,7 +94,8 @@ func (e *Engine) usersOfKind(kind string) (target.Users, error) {
 	return users, nil
 }
 
-// Destinations returns what a role needs in its vault's allowlist; see target.Destinations.
+// Destinations returns the entries that a vault's allowlist must contain for a lease role with this
+// configuration. See target.Destinations.
 func (e *Engine) Destinations(kind string, config map[string]string) []string {
 	return target.Destinations(e.cfg.Users[kind], config)
 }
@@ -195,8 +198,9 @@ func (e *Engine) Drop(ctx context.Context, role fsm.LeaseRole, l fsm.Lease, admi
 	})
 }
 
-// acquire takes one of the `size` slots of the named semaphore. It returns target.ErrBusy if the
-// timeout comes first. A nil timeout waits until ctx is done.
+// acquire takes one slot of the named semaphore, which has `size` slots, and returns a function
+// that frees the slot. It returns target.ErrBusy if `timeout` fires first. If `timeout` is nil,
+// acquire waits until ctx is done.
 func (e *Engine) acquire(ctx context.Context, name string, size int, timeout <-chan time.Time) (func(), error) {
 	e.mu.Lock()
 	s, ok := e.slots[name]
@@ -227,8 +231,9 @@ func (e *Engine) acquire(ctx context.Context, name string, size int, timeout <-c
 
 // call runs one call to a database server on behalf of a client. Concurrent calls are limited per
 // vault and server, so a hung server blocks only a few clients. All servers of a delegated vault
-// share one limit, because a team can name any number of servers. The wait for a turn and the call
-// itself may each take Config.CreateTimeout. The call is repeated while the server is busy.
+// share one limit, because a team can configure any number of servers. Waiting for that limit and
+// the call itself may each take up to Config.CreateTimeout. The call is retried while the server is
+// busy.
 func (e *Engine) call(
 	ctx context.Context, role fsm.LeaseRole, admin Admin, do func(context.Context, target.Users) error,
 ) error {
@@ -252,7 +257,7 @@ func (e *Engine) call(
 	}
 	err = try()
 	for errors.Is(err, target.ErrBusy) && cluster.Pause(ctx, mathrand.N(200*time.Millisecond)) {
-		// If the deadline interrupts a repeated call, keep the error that names the cause.
+		// If the deadline interrupts a retry, keep the previous error, which names the real cause.
 		if again := try(); again == nil || ctx.Err() == nil {
 			err = again
 		}

@@ -31,9 +31,9 @@ func (e *Engine) RunLeaderTask(ctx context.Context, _ *cluster.Node, t *cluster.
 	wg.Go(func() { e.dispatch(ctx, t) })
 }
 
-// waitForWork sleeps for Config.MinInterval, and then waits up to one minute for a signal on either
-// channel. If the `known` argument is true, the `until` argument is an additional deadline, in
-// cluster time. waitForWork returns false if ctx is done.
+// waitForWork sleeps for Config.MinInterval, and then waits up to one minute for a signal on
+// `changed` or `ended`. If `known` is true, the wait also ends at the cluster time `until`.
+// waitForWork returns false if ctx is done.
 func (e *Engine) waitForWork(
 	ctx context.Context, t *cluster.Term, changed, ended <-chan struct{}, until int64, known bool,
 ) bool {
@@ -80,8 +80,8 @@ func (e *Engine) sweep(ctx context.Context, t *cluster.Term) {
 	}
 }
 
-// sweepOnce queues one batch of expired leases for revocation, and reports whether more are due.
-// It proposes the command in `next`, and updates it for the following batch.
+// sweepOnce queues one batch of expired leases for revocation, and reports whether more are due. It
+// proposes the command *next, and then updates *next for the following batch.
 func (e *Engine) sweepOnce(ctx context.Context, t *cluster.Term, next *fsm.LeaseSweep) bool {
 	if _, err := t.Keyring(); err != nil {
 		return false // this node is sealed, so it cannot decrypt the credentials needed to drop users
@@ -164,8 +164,9 @@ func (e *Engine) drainQueue(ctx context.Context, t *cluster.Term, queue string) 
 	}
 }
 
-// maxVaultBatches is how many batches of one delegated vault are dropped concurrently. Each batch
-// holds administrators' credentials and the responses of Config.Workers calls in memory.
+// maxVaultBatches limits how many batches of leases from one delegated vault are processed
+// concurrently. The limit bounds memory use, because each batch holds administrator credentials and
+// the responses of Config.Workers calls.
 const maxVaultBatches = 2
 
 // processBatch drops the users of a batch and commits the outcomes. It reports whether to continue.

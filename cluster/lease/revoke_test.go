@@ -31,7 +31,7 @@ func TestServerThatHangs(t *testing.T) {
 	w := start(t, 1)
 	w.role("other", "stub two")
 	hanging := map[string]bool{}
-	// a late expiry, because creating the leases takes 1,200 commits
+	// Use a distant expiry, because creating the leases takes 1,200 commits.
 	expires := w.now() + (10 * time.Minute).Milliseconds()
 	const n = 300
 	for range n {
@@ -75,7 +75,8 @@ func TestServerThatHangs(t *testing.T) {
 	})
 }
 
-// A team can name any number of servers. Its users are all dropped, but only a few at a time.
+// A team can configure any number of database servers in its delegated vault. All of their users
+// are dropped, but only a few at a time across all servers.
 func TestDropsOfADelegatedVaultShareOneLimit(t *testing.T) {
 	t.Parallel()
 	w := start(t, 1)
@@ -93,7 +94,8 @@ func TestDropsOfADelegatedVaultShareOneLimit(t *testing.T) {
 		if n := running.Add(1); n > 2 {
 			t.Errorf("%d servers are called at once", n)
 		}
-		// A commit takes long enough for the other calls to begin, if they can.
+		// Commit a record as a delay. That gives the other drop calls time to start, if the limit
+		// allows them to.
 		_, _ = w.Leader().Propose(t.Context(), fsm.Command{Principal: "node/n1", Body: &fsm.Tick{}})
 		return nil
 	}
@@ -102,8 +104,8 @@ func TestDropsOfADelegatedVaultShareOneLimit(t *testing.T) {
 	w.Await("all users to go", func() bool { return w.left() == 0 })
 }
 
-// While one replica is down, every drop fails. The users must still be dropped on the other
-// servers.
+// While one replica of the database is down, every drop returns an error. The users must still be
+// dropped on the other replicas.
 func TestDropsContinueWhileOneServerIsDown(t *testing.T) {
 	t.Parallel()
 	w := start(t, 1)
@@ -148,8 +150,9 @@ func TestChangedOutsideTheCluster(t *testing.T) {
 	}
 }
 
-// Since PostgreSQL 16, only the creator of a role can drop it ("Role Attributes"). The creator is
-// tried even if it is one version too old for the search of recent versions.
+// Since PostgreSQL 16, only the creator of a role can drop it ("Role Attributes"). The version of
+// the admin secret that created the user must be tried, even if it is one version older than the
+// recent versions that are searched (see maxEarlierAdmins).
 func TestCreatorManyVersionsBack(t *testing.T) {
 	t.Parallel()
 	w := start(t, 1)
@@ -192,7 +195,8 @@ func TestAdminIsMissing(t *testing.T) {
 	})
 }
 
-// The server may belong to one team, and its response may make a driver panic.
+// A panic in a database driver must not crash the node. A single team may control the database
+// server, and could send a response that makes the driver panic.
 func TestDriverPanics(t *testing.T) {
 	t.Parallel()
 	w := start(t, 1)

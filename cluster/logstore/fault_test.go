@@ -275,7 +275,7 @@ func TestDefaultDeadline(t *testing.T) {
 	}
 }
 
-// A stalled disk does not make reads wait.
+// Reads must not block while a write is stalled on the disk.
 func TestReadsGoOnWhileAWriteStalls(t *testing.T) {
 	s, f := openFaulty(t, path(t), Config{WriteDeadline: time.Minute})
 	must(t, s.StoreLogs(entries(1, 3, 1)))

@@ -76,9 +76,9 @@ func create(path string, lock time.Duration) error {
 	return durable.SyncDir(filepath.Dir(path))
 }
 
-// HasOldFormat reports whether the log at path was written by a pre-release build. It writes
-// nothing. It returns false if the log is missing, damaged or in use, and leaves those cases to
-// Open.
+// HasOldFormat reports whether the Raft log at path was written by a pre-release build. It does not
+// modify the log. If the log is missing, damaged or in use, HasOldFormat returns false, because
+// Open handles those cases.
 func HasOldFormat(path string) (old bool) {
 	info, err := os.Stat(path)
 	if err != nil {

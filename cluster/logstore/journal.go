@@ -43,7 +43,8 @@ type journal struct {
 	half    int        // half of the file (0 or 1) that appends currently fill
 	used    int        // bytes used in the current half
 	moving  chan error // receives the result of the running move to bbolt; nil if there is none
-	// the last move to bbolt failed, so the inactive half of the file cannot be overwritten yet
+	// whether the last move of entries to bbolt failed; if so, the inactive half of the file must
+	// not be overwritten yet
 	behind bool
 	buffer []byte
 
@@ -67,8 +68,8 @@ func (j *journal) create(size int) error {
 	return err
 }
 
-// open moves the entries of an existing journal to bbolt, and adds them to the size index. For a
-// new database it creates a journal of the given size, in bytes.
+// open opens an existing journal, moves its entries to bbolt, and adds them to `held`, the index of
+// entry sizes. If the database has no journal yet, open creates one of the given size, in bytes.
 func (j *journal) open(held *sizeIndex, size int) error {
 	stored, err := j.backend.Get(keyAnchor)
 	if isNotFound(err) {
@@ -93,9 +94,9 @@ func (j *journal) open(held *sizeIndex, size int) error {
 	return err
 }
 
-// skipRecord skips the next record number, so that replay ignores a partly written record with that
-// number. It also moves all entries to bbolt. After an error, the caller must stop writing records,
-// because the skip may not have reached the disk.
+// skipRecord advances the journal's record number by one, so that replay ignores a partly written
+// record with the skipped number. It also moves all entries to bbolt. After an error, the caller
+// must stop writing records, because the new number may not have reached the disk.
 func (j *journal) skipRecord() error {
 	_ = j.awaitMove() // the error is ignored, because the move below retries the same entries
 	j.head.next++
@@ -152,8 +153,9 @@ func (j *journal) fits(size int) bool {
 	return j.file != nil && j.used+size <= (j.head.size-block)/2
 }
 
-// switchHalves directs appends to the other half of the journal file, after waiting until it is
-// safe to overwrite. It also starts moving the newly written entries to bbolt in the background.
+// switchHalves directs appends to the other half of the journal file. It first waits until that
+// half is safe to overwrite. It also starts moving the newly written entries to bbolt in the
+// background.
 func (j *journal) switchHalves() error {
 	if _ = j.awaitMove(); j.behind {
 		if err := j.flush(); err != nil {
@@ -175,7 +177,8 @@ func (j *journal) flush() error {
 	return j.awaitMove()
 }
 
-// startMove starts moving all entries to bbolt. No other move may be running.
+// startMove starts moving all journal entries to bbolt in the background. Any previous move must
+// have finished.
 func (j *journal) startMove() {
 	j.mu.Lock()
 	entries := j.unmoved
@@ -219,9 +222,9 @@ func (j *journal) move(entries []*raft.Log, head anchor) error {
 	return nil
 }
 
-// span returns the indexes of the first and the last entry that have not been moved to bbolt, or
-// zeros if there are none. Readers must call it before they read bbolt, so that they do not miss an
-// entry that is being moved.
+// span returns the first and last index of the entries that have not been moved to bbolt yet, or
+// zeros if there are none. Readers must call span before they read bbolt. In the opposite order,
+// they could miss an entry that is moved to bbolt between the two reads.
 func (j *journal) span() (first, last uint64) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
@@ -279,8 +282,9 @@ func (j *journal) DeleteRange(from, to uint64) error {
 	return j.backend.DeleteRange(from, to)
 }
 
-// Close moves all entries to bbolt, and then closes the files. The journal is left empty because
-// replay cannot tell a corrupted last record from an interrupted write, and would silently drop it.
+// Close moves all entries to bbolt, and then closes the files. Entries are safer in bbolt: if the
+// journal's last record were corrupted on disk, replay would mistake it for an interrupted write
+// and silently drop it.
 func (j *journal) Close() (err error) {
 	j.writing.Lock()
 	defer j.writing.Unlock()

@@ -27,9 +27,9 @@ type syncedFile interface {
 // for raft.db.
 func JournalPath(path string) string { return strings.TrimSuffix(path, ".db") + ".journal" }
 
-// readJournal verifies and reads the journal of the database at path. The `stored` argument is the
-// position at which to start reading, encoded as an `anchor`. The returned position follows the
-// last entry that was read.
+// readJournal verifies and reads the journal of the database at path. The `stored` argument is an
+// encoded anchor, which holds the position at which to start reading. The returned anchor holds the
+// position after the last entry that was read.
 func readJournal(path string, stored []byte) ([]*raft.Log, anchor, error) {
 	a, err := decodeAnchor(stored)
 	if err != nil {
@@ -50,9 +50,10 @@ func readJournal(path string, stored []byte) ([]*raft.Log, anchor, error) {
 	return entries, a, nil
 }
 
-// unusedJournal checks for a leftover journal file that the database does not refer to. It returns
-// nil if there is no such file, and the file's anchor if the file is empty. A file with records is
-// an error, because it means that the database was lost or replaced.
+// unusedJournal checks for a leftover journal file that the database at path does not refer to. It
+// returns nil if the file does not exist. If the file has no records, it returns an anchor, the
+// value that identifies the file. If the file has records, it returns an error, because the
+// database must have been lost or replaced.
 func unusedJournal(path string) (*anchor, error) {
 	file, err := os.ReadFile(JournalPath(path))
 	if errors.Is(err, fs.ErrNotExist) {
@@ -70,8 +71,9 @@ func unusedJournal(path string) (*anchor, error) {
 	return nil, &CorruptError{Path: path, Err: fmt.Errorf("it is missing, or does not belong to %s", JournalPath(path))}
 }
 
-// createJournal creates an empty journal for the database at path. It reuses an empty journal left
-// by a failed attempt, because the database may already refer to that file.
+// createJournal creates an empty journal for the database at path. If an earlier, failed start left
+// an empty journal file, createJournal reuses that file, because the database may already refer to
+// it.
 func createJournal(path string, size int) (*anchor, error) {
 	a, err := unusedJournal(path)
 	if err != nil {

@@ -15,7 +15,8 @@ import (
 // smallJournal is the size of a journal with four blocks in each half.
 const smallJournal = 9 * block
 
-// fullJournal is the size of a journal that no record fits in, so that all appends go to bbolt.
+// fullJournal is a journal size that is too small for any record, so that all appends go directly
+// to bbolt.
 const fullJournal = block + 2
 
 // faultyFile is a journal file whose writes fail when the faulty backend is set to fail the
@@ -70,7 +71,7 @@ func (i image) restore(t *testing.T) string {
 	return p
 }
 
-// crashed opens a copy of the files of a store that was not closed.
+// crashed simulates a crash: it copies the files of s without closing s, and opens the copy.
 func crashed(t *testing.T, s *Store) *Store {
 	return open(t, imageOf(s.path).restore(t), Config{Snapshot: s.cfg.Snapshot})
 }
@@ -215,7 +216,8 @@ func TestFailedMoveGoesOnLater(t *testing.T) {
 	}
 }
 
-// Appends must not wait for bbolt. An append that did would exceed the write deadline.
+// Appends must not wait for bbolt. The test blocks bbolt, so an append that waited would exceed the
+// write deadline.
 func TestAppendsGoOnWhileBoltIsBusy(t *testing.T) {
 	s, f := openJournal(t, Config{})
 	appendEach(t, s, 1, 5)
@@ -310,8 +312,8 @@ func FuzzJournal(f *testing.F) {
 	})
 }
 
-// Prepare reports that space is reserved only if the entries fit in the journal, without a write to
-// bbolt. It fails while the disk is full.
+// Prepare reports that space is reserved only if the entries fit in the journal and no write to
+// bbolt is needed. Prepare fails while the disk is full.
 func TestPrepare(t *testing.T) {
 	var room error
 	s := open(t, path(t), Config{Room: func(int) error { return room }, journalSize: smallJournal})

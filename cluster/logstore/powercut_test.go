@@ -16,8 +16,8 @@ import (
 
 var cutSeeds = flag.Int("cut.seeds", 2, "how many seeds TestPowerCutAtEveryWrite runs")
 
-// cutter collects the disk images that a power failure could leave: after each bbolt transaction,
-// and during each journal write.
+// cutter wraps a backend and collects the disk images that a power failure could leave. It takes an
+// image after each bbolt transaction and during each journal write.
 type cutter struct {
 	backend
 	path   string
@@ -57,8 +57,9 @@ type cutFile struct {
 	c *cutter
 }
 
-// WriteAt records images of a torn write, in which arbitrary sectors reach the disk, with and
-// without the first sector. A sector may also contain garbage.
+// WriteAt records disk images that simulate a torn write. In each image, an arbitrary subset of the
+// sectors has reached the disk, and a sector may contain garbage. The images cover both cases for
+// the first sector: written and not written.
 func (f cutFile) WriteAt(b []byte, at int64) (int, error) {
 	const sector = 512
 	f.c.mu.Lock()
@@ -98,10 +99,10 @@ func readAll(t *testing.T, s *Store) (log []*raft.Log) {
 	return log
 }
 
-// A power failure during a call leaves the log in its state from either before or after the call.
-// Once the call has returned, the change is durable. The test sometimes continues from the disk
-// image of a crash, so that it also covers a power failure during Open, and writes over torn
-// records.
+// After a power failure during a Store call, the log is in its state from either before or after
+// the call. Once the call has returned, the change is durable. The test sometimes continues from
+// the disk image of a crash. That covers two more cases: a power failure during Open, and
+// overwriting torn records.
 func TestPowerCutAtEveryWrite(t *testing.T) {
 	for seed := range uint64(*cutSeeds) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {

@@ -464,7 +464,8 @@ func TestSnapshotOverADivergentTail(t *testing.T) {
 	converge(t, 130, nodes...)
 }
 
-// A call to raft.Restore is replicated to the followers, although their logs have no gap.
+// A snapshot that the leader installs with raft.Restore reaches the followers, even though their
+// logs have no gap.
 func TestRestoreReachesTheFollowers(t *testing.T) {
 	nodes := cluster(t)
 	l := leader(t, nodes...)

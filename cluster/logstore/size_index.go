@@ -14,8 +14,8 @@ func sizeOf(e *raft.Log) int64 {
 	return int64(len(e.Data)+len(e.Extensions)) + entryOverhead
 }
 
-// sizeIndex tracks the index and size of every entry in the log, at 16 bytes of memory per entry.
-// Indexes may have gaps.
+// sizeIndex tracks the Raft index and the size of every entry in the log. It uses 16 bytes of
+// memory per entry. The Raft indexes may have gaps.
 type sizeIndex struct {
 	list   []sizeEntry // entries sorted by log index
 	origin int64       // cumulative size in bytes before the first entry of the list; see sizeEntry.end
@@ -43,7 +43,8 @@ func (m *sizeIndex) at(index uint64) int {
 	return sort.Search(len(m.list), func(i int) bool { return m.list[i].index >= index })
 }
 
-// before returns the cumulative size before position i.
+// before returns the cumulative size in bytes of the entries before position i in m.list, including
+// m.origin.
 func (m *sizeIndex) before(i int) int64 {
 	if i == 0 {
 		return m.origin
@@ -96,8 +97,8 @@ func (s *Store) BytesAfter(index uint64) int64 {
 	return s.sizeIndex.end() - s.sizeIndex.before(s.sizeIndex.at(index+1))
 }
 
-// EntriesWithin returns how many of the newest entries fit into the given number of bytes, and at
-// least 1. Setting raft's TrailingLogs to the result keeps about that many bytes of the log after a
+// EntriesWithin returns how many of the newest entries fit into limit bytes. The result is at least
+// 1. If Raft's TrailingLogs is set to the result, Raft keeps about limit bytes of the log after a
 // snapshot.
 func (s *Store) EntriesWithin(limit int64) uint64 {
 	s.mu.Lock()

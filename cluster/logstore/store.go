@@ -35,8 +35,8 @@ import (
 // Config configures a Store. Every field has a default, but a node with snapshots must set
 // Snapshot.
 type Config struct {
-	// Snapshot returns the position of the newest published snapshot, or zeros if there is none.
-	// Nearly every method calls it, so it has to be fast. It must not call the Store.
+	// Snapshot returns the Raft index and term of the newest completed snapshot, or zeros if there
+	// is none. Nearly every Store method calls it, so it must be fast. It must not call the Store.
 	Snapshot func() (index, term uint64)
 
 	WriteDeadline time.Duration // maximum duration of a write before the process exits; default 5 s
@@ -156,12 +156,12 @@ func (s *Store) FirstIndex() (uint64, error) { return s.cache.FirstIndex() }
 func (s *Store) LastIndex() (uint64, error) { return s.cache.LastIndex() }
 
 // GetLog reads one entry. If the log conflicts with the newest snapshot, the snapshot takes
-// precedence. At the snapshot's last index S, GetLog then returns an empty entry with the
-// snapshot's term. Below S, it returns raft.ErrLogNotFound.
+// precedence: for the snapshot's last index, GetLog returns an empty entry with the snapshot's
+// term, and for lower indexes it returns raft.ErrLogNotFound.
 //
 // This rule works around hashicorp/raft issue 697. After installing a snapshot, Raft reads the term
-// at S from the old, conflicting log. With that wrong term, a follower would reject all further
-// entries.
+// of the snapshot's last index from the old, conflicting log. With that wrong term, a follower
+// would reject all further entries.
 func (s *Store) GetLog(index uint64, entry *raft.Log) error {
 	if at, term := s.cfg.Snapshot(); at != 0 && index <= at {
 		agrees, err := s.matchesSnapshot(at, term)
@@ -184,11 +184,12 @@ func (s *Store) StoreLog(entry *raft.Log) error { return s.StoreLogs([]*raft.Log
 
 // StoreLogs appends entries. An error means that nothing was appended.
 //
-// A failed write may still have reached the disk, so StoreLogs deletes its entries. If that fails
-// too, the process exits.
+// A failed write may still have reached the disk, so StoreLogs then deletes the entries. If the
+// deletion fails too, the process exits.
 //
-// Leftover entries would be unsafe. Raft could later write entries of a newer term before them, and
-// after a restart the node would report an outdated last term in elections.
+// Leftover entries would be unsafe. Raft could later write entries of a newer term at lower
+// indexes. After a restart, the log would end with the leftover entries, so the node would report
+// an outdated last term in elections.
 func (s *Store) StoreLogs(entries []*raft.Log) error {
 	if len(entries) == 0 {
 		return nil
@@ -199,9 +200,10 @@ func (s *Store) StoreLogs(entries []*raft.Log) error {
 	return s.StorePrepared(entries)
 }
 
-// Prepare is the first step of StoreLogs. It checks for disk space and appends nothing. The list of
-// entries must not be empty. If the `reserved` result is true, the journal has room for the
-// entries, and StorePrepared can fail only on a disk error.
+// Prepare is the first of the two steps of StoreLogs; StorePrepared is the second. Prepare checks
+// for disk space and appends nothing. The list of entries must not be empty. If the `reserved`
+// result is true, the journal has room for the entries, and StorePrepared can fail only on a disk
+// error.
 func (s *Store) Prepare(entries []*raft.Log) (reserved bool, err error) {
 	if err := s.purgeInvalidated(); err != nil {
 		return false, err
@@ -212,7 +214,8 @@ func (s *Store) Prepare(entries []*raft.Log) (reserved bool, err error) {
 	return s.journal.fits(recordSize(entries) + len(entries)*sumSize), nil
 }
 
-// StorePrepared is the second step of StoreLogs. No other append may come between the steps.
+// StorePrepared appends entries that were passed to Prepare. It is the second step of StoreLogs. No
+// other append may happen between Prepare and StorePrepared.
 func (s *Store) StorePrepared(entries []*raft.Log) error {
 	return s.guard("append to", func() error {
 		begin := time.Now()
@@ -313,8 +316,9 @@ func (s *Store) deleteChunks(min, max uint64) error {
 	}
 }
 
-// deleteTail deletes the entries in [min, max] at the end of the log. It returns an error only if
-// the entries may still exist, because Raft assumes after any error that they do.
+// deleteTail deletes the entries in [min, max] at the end of the log. After any error, Raft assumes
+// that the entries still exist. So if the deletion reports an error but the entries are gone,
+// deleteTail returns nil.
 func (s *Store) deleteTail(min, max uint64) error {
 	return s.guard("cut the tail of", func() error {
 		if err := s.cache.DeleteRange(min, max); err != nil {

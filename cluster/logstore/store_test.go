@@ -221,7 +221,8 @@ func TestSnapshotTermIsReturnedAtItsIndex(t *testing.T) {
 			if got := held(t, s, 1, 8); got != tt.after {
 				t.Errorf("after an append:\n got %s\nwant %s", got, tt.after)
 			}
-			// Invalidated entries are deleted, not only hidden.
+			// Reopen the store to check that the entries invalidated by the snapshot were deleted,
+			// not just hidden.
 			must(t, s.Close())
 			s = open(t, p, Config{Snapshot: newest.newest})
 			if got := held(t, s, 1, 8); got != tt.after {
@@ -237,8 +238,8 @@ func TestSnapshotTermIsReturnedAtItsIndex(t *testing.T) {
 	}
 }
 
-// After a crash right after a snapshot was received, the log ends before the snapshot. Open drops
-// the invalidated entries.
+// If a node crashes right after it receives a snapshot, its log ends before the snapshot's index.
+// Open then deletes these obsolete log entries.
 func TestOpenDropsWhatTheSnapshotMadeVoid(t *testing.T) {
 	p := path(t)
 	s := open(t, p, Config{})

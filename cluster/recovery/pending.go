@@ -9,8 +9,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Pending completes a recovery from a lost quorum once the node runs again, by committing the
-// recovery's records to the Raft log.
+// Pending is the last step of a recovery from a lost quorum. When the recovered node runs again,
+// Pending commits the records about the recovery to the Raft log.
 type Pending struct {
 	replica *replica.Replica
 	file    replica.SealedFile[progress]
@@ -46,9 +46,9 @@ func (p *Pending) Commit(ctx context.Context, t *replica.Term) {
 		if err != nil {
 			return err
 		}
-		// Propose directly, because the proposer's queue is not open yet. Reuse the last cluster
-		// time as the timestamp, because a jump to the current time would need the approval of
-		// voters that are lost.
+		// Bypass the proposer's queue, which does not accept records yet. Use the last cluster time
+		// as the timestamp. Advancing cluster time to the present would need the approval of the
+		// voters that were lost.
 		result, err := p.replica.Proposer.ProposeDirect(ctx, encoded, p.replica.Store.Time())
 		if err == nil && result.Code != settled {
 			err = replica.ResultError(result)

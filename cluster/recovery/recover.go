@@ -55,7 +55,7 @@ import (
 var (
 	// ErrUnfinished means that a recovery of this node was interrupted.
 	ErrUnfinished = errors.New("a recovery of this node was begun and not finished: run hizod recover --config FILE, which says how to finish it")
-	// ErrQuorumIntact rejects a recovery because the quorum is not lost.
+	// ErrQuorumIntact means that a recovery was rejected because the cluster still has a quorum.
 	ErrQuorumIntact = errors.New(
 		"the remaining nodes are a majority: start them, and remove the lost ones with hizo cluster remove")
 	// ErrNotNewest means that the recovery has to be done on another survivor.
@@ -66,7 +66,7 @@ var (
 		"If another node is to go on instead, delete the data of this node, and give it up there")
 	// ErrReport means that the input is not a valid recovery report from another member.
 	ErrReport = errors.New("not a report of hizod recover on another member of this cluster")
-	// ErrPlan rejects a recovery request that is incomplete or invalid.
+	// ErrPlan means that a recovery request is incomplete or invalid.
 	ErrPlan = errors.New("recovery rejected, nothing was changed")
 )
 
@@ -179,8 +179,8 @@ func (o *Offline) readState(ctx context.Context) error {
 	return nil
 }
 
-// lastEntry stores the index and term of the last log entry in the given NodeState. It returns the
-// newest Raft configuration in the log, whether or not that configuration is committed.
+// lastEntry stores the index and term of the last log entry in f. It returns the newest Raft
+// configuration in the log, whether or not that configuration is committed.
 func (o *Offline) lastEntry(f *NodeState) (configuration raft.Configuration, err error) {
 	from := uint64(1)
 	list, err := o.replica.Snapshots.List()
@@ -421,8 +421,8 @@ func (o *Offline) Begin(ctx context.Context, p *Plan, now time.Time) error {
 	return nil
 }
 
-// Finish completes a recovery that Begin started. It requires the confirmation code again, because
-// a node declared lost may have returned meanwhile.
+// Finish completes a recovery that Begin started. The operator must enter the confirmation code
+// again, because a node that was declared lost may have come back since Begin.
 func (o *Offline) Finish(ctx context.Context, code string) error {
 	p := o.Unfinished()
 	if p == nil {

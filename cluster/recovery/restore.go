@@ -41,8 +41,8 @@ const restoreDir = "restore"
 var (
 	// ErrInvalidBackup means that a backup cannot be restored here, or that its content is wrong.
 	ErrInvalidBackup = errors.New("the backup was not restored, and nothing was changed")
-	// ErrRolledBack means that audit records would be lost, and the operator has not agreed to
-	// that.
+	// ErrRolledBack means that the restore would lose audit records, and the operator has not
+	// accepted that loss.
 	ErrRolledBack = errors.New("the backup was not restored, and nothing was changed: audit records would be lost")
 	// ErrInterrupted means that a restore did not finish, and has to be repeated.
 	ErrInterrupted = errors.New("a restore into this data directory was interrupted: run hizod restore again")
@@ -65,8 +65,9 @@ type RestoreRequest struct {
 	Shares []int // numbers of the Shamir shares that were used; written to the audit record
 
 	Checkpoint *Head // latest checkpoint stored outside the cluster, or nil
-	// Waiver is the operator's reason for restoring without a checkpoint, or despite lost audit
-	// records. It is written to the audit log.
+	// Waiver is the operator's reason for overriding a safety check: restoring without an external
+	// audit log checkpoint, or restoring although audit records will be lost. It is written to the
+	// audit log.
 	Waiver string
 
 	// current time according to an independent clock, entered by the operator; may be zero (see
@@ -80,17 +81,18 @@ type Restored struct {
 	Record  uint64
 	Leaf    []byte   // Merkle leaf of the restore's audit record
 	Earlier [][]byte // Merkle leaves of the audit records of earlier restores
-	// number of audit records known to be lost; records written after the newest checkpoint are not
-	// counted
+	// Lost is the number of audit records that the restore is known to have lost. It excludes
+	// records written after the newest audit log checkpoint.
 	Lost uint64
 }
 
 // maxWaiver is the maximum length of RestoreRequest.Waiver, in bytes.
 const maxWaiver = 200
 
-// Restore creates the first node of the restored cluster in cfg.DataDir. The nodes of the old
-// cluster are no longer members. It returns ErrInvalidBackup, ErrRolledBack or ErrRestoreTime if a
-// check fails, and cluster.ErrAlreadyInitialized if the directory belongs to a member.
+// Restore restores a backup into cfg.DataDir, which becomes the first node of the restored cluster.
+// The nodes of the old cluster are no longer members. Restore returns ErrInvalidBackup,
+// ErrRolledBack or ErrRestoreTime if a check fails, and cluster.ErrAlreadyInitialized if the
+// directory already belongs to a cluster member.
 func Restore(ctx context.Context, cfg replica.Config, req RestoreRequest) (Restored, error) {
 	if cfg.ID == "" || cfg.DataDir == "" || cfg.Seal == nil {
 		return Restored{}, errors.New("a restore needs an ID, a DataDir and a Seal")
@@ -111,8 +113,8 @@ func Restore(ctx context.Context, cfg replica.Config, req RestoreRequest) (Resto
 	}
 	dir := filepath.Join(cfg.DataDir, restoreDir)
 	if errors.Is(FinishRestore(cfg.DataDir), ErrInterrupted) {
-		// Clean up after an interrupted restore. Delete the staging directory last, because it is
-		// what marks the files in the data directory as incomplete.
+		// Clean up after an interrupted restore. Delete the staging directory last: as long as it
+		// exists, the files in the data directory are known to be incomplete.
 		if err := removeParts(cfg.DataDir); err != nil {
 			return Restored{}, err
 		}
@@ -284,9 +286,10 @@ func (r *restorer) checkHead() (err error) {
 	return err
 }
 
-// CheckRollback returns how many audit records a restore would lose, by comparing the backup with a
-// checkpoint stored outside the cluster. Lost records or a missing checkpoint are an error, unless
-// the `waiver` argument gives the operator's reason.
+// CheckRollback returns how many audit records a restore would lose. It compares `records`, the
+// size of the backup's audit log, with `head`, a checkpoint stored outside the cluster. If `waiver`
+// is empty, it returns an error when records would be lost or head is nil. A non-empty waiver is
+// the operator's reason for restoring anyway.
 func CheckRollback(records uint64, head *Head, waiver string) (lost uint64, err error) {
 	switch {
 	case head == nil && waiver == "":

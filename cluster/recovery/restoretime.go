@@ -6,10 +6,10 @@ import (
 	"time"
 )
 
-// A restore takes cluster time from one machine's clock. A clock that is days ahead would
-// irreversibly expire all tokens and leases, and a clock that is behind would delay every expiry.
-// So the clock is compared with the time of the backup or of the externally stored checkpoint,
-// whichever is newer.
+// A restore sets cluster time from the clock of a single machine. If that clock were days ahead,
+// all tokens and leases would expire irreversibly. If it were behind, they would all expire late.
+// The clock is therefore compared with the newer of two timestamps: that of the backup, and that of
+// the audit log checkpoint stored outside the cluster.
 
 const (
 	// maxClockAhead is how far the clock may be ahead of the backup or the checkpoint, whichever is
@@ -23,7 +23,7 @@ const (
 	confirmedTimeTolerance = 10 * time.Minute
 )
 
-// ErrRestoreTime rejects a restore because the clock may be wrong.
+// ErrRestoreTime means that a restore was rejected because this machine's clock may be wrong.
 var ErrRestoreTime = errors.New("the backup was not restored, and nothing was changed: the clock may be wrong")
 
 // RestoreTime is the time at which a restored cluster resumes.

@@ -12,9 +12,10 @@ import (
 	"github.com/hizo/hizo/crypto/envelope"
 )
 
-// otherAdmins finds the other rotations and lease roles of the attempt's vault that use the same
-// servers. It returns the names of their administrator secrets, each mapped to a description of its
-// user. The attempt's own administrator secret is omitted.
+// otherAdmins returns the administrator secrets of the other rotations and lease roles that are in
+// the same vault as `a` and use the same servers. The map's keys are secret names. Each value
+// describes the rotation or lease role that uses the secret. The administrator secret of `a` itself
+// is omitted.
 func (t *runner) otherAdmins(ctx context.Context, kind string, a target.Attempt) map[string]string {
 	own := target.Endpoints(kind, a.Config)
 	if len(own) == 0 {
@@ -39,9 +40,9 @@ func (t *runner) otherAdmins(ctx context.Context, kind string, a target.Attempt)
 	return admins
 }
 
-// checkNotAdmin rejects an attempt that would change the administrator password of another rotation
-// or lease role in its vault. It has to read each administrator secret to learn the account name,
-// and each read adds an audit record.
+// checkNotAdmin returns an error if `a` would change the password of an account that another
+// rotation or lease role in the same vault uses as its administrator. To learn the account names,
+// checkNotAdmin reads each administrator secret, and each read adds an audit record.
 func (t *runner) checkNotAdmin(ctx context.Context, kind string, a target.Attempt) error {
 	admins := t.otherAdmins(ctx, kind, a)
 	for _, admin := range slices.Sorted(maps.Keys(admins)) {

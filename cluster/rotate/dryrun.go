@@ -22,15 +22,16 @@ const (
 	gapRecords = 4
 )
 
-// requestRunner returns a runner for serving one client request, such as a dry run. It is separate
-// from the leader's long-running runner.
+// requestRunner returns a temporary runner that serves one client request, such as a dry run. It is
+// separate from the runner that schedules rotations on the leader.
 func (e *Engine) requestRunner(n cluster.Leader) *runner {
 	return &runner{Engine: e, Term: cluster.NewTerm(n, 0, time.Now)}
 }
 
 // DryRun checks a stored rotation without changing anything on the target server. The caller must
-// have authorized the request. Each secret value that DryRun reads is audited. Anything that would
-// block the rotation is listed in the report. An error means that the cluster itself failed.
+// have authorized the request. Each secret value that DryRun reads is audited. Problems that would
+// block the rotation are returned in the report, not as an error. An error means that the cluster
+// itself failed.
 func (e *Engine) DryRun(ctx context.Context, n cluster.Leader, r fsm.Rotation) (target.Report, error) {
 	found, err := e.requestRunner(n).dryRun(ctx, &r)
 	add := func(result target.Result, text string) {
@@ -111,8 +112,8 @@ func (t *runner) dryRun(ctx context.Context, r *fsm.Rotation) (none target.Repor
 // options to store. The defaults come from the rotation's target (see target.Completer). The caller
 // must have authorized the request. If the options are invalid, the error is a *target.Error.
 //
-// An existing rotation keeps its stored mode and accounts instead of getting the defaults, so that
-// changing the schedule does not change the mode.
+// If the rotation already exists, its stored mode and account options take precedence over the
+// defaults. A user who changes only the schedule then does not change the mode by accident.
 func (e *Engine) Complete(ctx context.Context, n cluster.Leader, r fsm.Rotation) (map[string]string, error) {
 	given := r.Options.Map()
 	to, ok := e.cfg.Targets[r.Target].(target.Completer)

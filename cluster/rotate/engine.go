@@ -75,7 +75,8 @@ func (e *Engine) Check(kind string, options map[string]string) error {
 	return t.Check(options)
 }
 
-// Destinations returns what a rotation needs in its vault's allowlist; see target.Destinations.
+// Destinations returns the entries that a vault's allowlist of outbound destinations must contain
+// for a rotation with these options to run. See target.Destinations.
 func (e *Engine) Destinations(kind string, options map[string]string) []string {
 	return target.Destinations(e.cfg.Targets[kind], options)
 }
@@ -86,12 +87,13 @@ func (e *Engine) RunLeaderTask(ctx context.Context, node *cluster.Node, term *cl
 		Engine: e, Term: term, node: node, entries: make(map[string]*entry), finished: make(chan *entry),
 		busy: make(map[string]int), retrying: make(map[string]int),
 	}
-	// A call to a target that does not set its vault's allowlist reaches nothing.
+	// Start with an empty outbound allowlist, which denies all destinations. Each call to a target
+	// must replace it with the allowlist of the rotation's vault.
 	t.run(outbound.WithAllowlist(ctx, outbound.Allowlist{}))
 }
 
-// runner schedules rotations during one leadership term. One goroutine owns its fields; each worker
-// runs in its own goroutine.
+// runner schedules rotations during one leadership term. Only the scheduler goroutine accesses its
+// fields, except where noted. It starts a worker goroutine for each rotation that is due.
 type runner struct {
 	*Engine
 	*cluster.Term
@@ -117,9 +119,9 @@ type entry struct {
 	reachable int       // number of target servers that responded to the last reachability probe
 }
 
-// pollInterval is how often the state is polled for changes that trigger no notification, such as
-// an unseal, or clients switching to a new secret version. maxSleep is the longest that the
-// scheduler sleeps.
+// pollInterval is how often the scheduler polls for changes that send no notification. Examples are
+// the node being unsealed, and clients switching to a new secret version. maxSleep is the longest
+// time that the scheduler sleeps.
 const (
 	pollInterval = time.Second
 	maxSleep     = time.Minute
@@ -165,7 +167,8 @@ func (t *runner) drain() {
 	}
 }
 
-// reload loads the rotations if a user has changed any since the last call.
+// reload reloads the rotations from the store if a user has changed any of them since the last
+// call.
 func (t *runner) reload() {
 	store := t.Store()
 	index := store.Index(fsm.ObjRotations) // read the index first, so that a concurrent change triggers another reload
@@ -222,9 +225,10 @@ func (t *runner) dispatch(ctx context.Context) time.Duration {
 	return wait
 }
 
-// startWorker starts a worker unless this kind of target has reached its worker limit. Retries may
-// use only half of the workers, so that servers that hang cannot block the healthy rotations. A
-// delegated vault may use its quota of the workers, and at least one.
+// startWorker starts a worker goroutine for e if the worker limits allow it. Each kind of target
+// has its own limit. Retries may use only half of the workers, so that hung servers cannot block
+// healthy rotations. A delegated vault (a vault with a quota) may use its quota's fraction of the
+// workers, but at least one.
 func (t *runner) startWorker(ctx context.Context, e *entry) {
 	kind := e.r.Target
 	retry := e.r.Tries > 0
@@ -254,7 +258,8 @@ func (t *runner) startWorker(ctx context.Context, e *entry) {
 	})
 }
 
-// workerDone takes back ownership of an entry from its worker.
+// workerDone is called when the worker for e has finished. It returns ownership of e to the
+// scheduler.
 func (t *runner) workerDone(e *entry) {
 	e.running = false
 	t.busy[e.kind]--
@@ -272,12 +277,13 @@ func (t *runner) workerDone(e *entry) {
 	e.r = r
 }
 
-// afterFullDisks is the time that jobs get to log in, register and fetch values again once there is
-// disk space. They retry at least once a minute.
+// afterFullDisks is the grace period that starts when the cluster's full disks have free space
+// again. It gives jobs time to log in, register and fetch secret values. Jobs retry at least once a
+// minute.
 const afterFullDisks = 5 * time.Minute
 
-// jobsLockedOut reports whether jobs are rejected for lack of disk space, or were within
-// afterFullDisks.
+// jobsLockedOut reports whether the cluster is rejecting requests from jobs because its disks are
+// full, or did so less than afterFullDisks ago.
 func (t *runner) jobsLockedOut() bool {
 	now := t.Now().UnixMilli()
 	if t.diskFull(t.node) {
@@ -288,8 +294,9 @@ func (t *runner) jobsLockedOut() bool {
 
 // nextDue returns when the next step of a rotation is due, and whether there is one.
 func (t *runner) nextDue(r *fsm.Rotation) (at time.Time, scheduled bool) {
-	// Jobs that cannot fetch the new value must keep a valid old one. That does not hold for an
-	// emergency rotation, or if the server may already have dropped the old value.
+	// While the disks are full, jobs cannot fetch the new value, so postpone the steps that lead to
+	// revoking the old value. There are two exceptions: an emergency rotation, and a target server
+	// that may already have dropped the old value.
 	switch r.Attempt.State {
 	case fsm.RotationVerified, fsm.RotationPromoted, fsm.RotationRetiring:
 		if r.Attempt.Old != 0 && t.jobsLockedOut() && !t.Store().WithoutGrace(r) && !t.inGap(r) {
@@ -376,9 +383,10 @@ func (c *calls) end(key string) {
 	delete(c.open, key)
 }
 
-// callWithTimeout runs f, a call to a target. It returns shortly after the timeout, even if f
-// ignores its context. The done callback runs once f has actually returned. Calls with the same key
-// never overlap. The call reaches only the allowlist of the rotation's vault.
+// callWithTimeout runs f, which calls a rotation target. callWithTimeout returns shortly after the
+// timeout, even if f ignores its context. The done callback runs once f has actually returned.
+// Calls with the same key never overlap. f can connect only to the destinations in the allowlist of
+// the rotation's vault.
 func (t *runner) callWithTimeout(
 	ctx context.Context, r *fsm.Rotation, key string, limit time.Duration, done func(), f func(context.Context) error,
 ) error {

@@ -51,7 +51,8 @@ func (w *fixture) finished(s *account) {
 	}
 }
 
-// The old password stays valid while jobs cannot fetch the new one, and for a while afterwards.
+// While the cluster's disks are full, jobs cannot fetch the new password. The old password must
+// stay valid during that time, and for a while afterwards.
 func TestFullDisksPostponeTheRevocation(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w, s := newFixture(t), newAccount("first")
@@ -279,8 +280,8 @@ func TestBackoff(t *testing.T) {
 	})
 }
 
-// A rotation is aborted only if the server rejects the new value. Before that, the engine calls the
-// target's Fence method to roll back the change.
+// A rotation is aborted only if the server rejects the new value. Before aborting, the engine calls
+// the target's Fence method to roll back the change.
 func TestAbandoning(t *testing.T) {
 	permanent := &target.Error{
 		Kind: "account", Step: "apply", Message: "the password is too plain", Err: target.ErrPermanent,
@@ -364,8 +365,8 @@ func TestAbandoning(t *testing.T) {
 	}
 }
 
-// A rotation that is being aborted resumes if the server turns out to accept the new value and
-// reject the old one.
+// While aborting a rotation, the engine may find that the server accepts the new value and rejects
+// the old one. The engine then resumes the rotation.
 func TestAbandoningFindsItValid(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w, s := newFixture(t), newAccount("first")
@@ -379,7 +380,8 @@ func TestAbandoningFindsItValid(t *testing.T) {
 				return errRejected, true
 			}
 			if call == "verify" && s.count("verify") <= 3 {
-				// A transient error does not show which value is valid.
+				// Return a transient error, from which the engine cannot tell whether the old or
+				// the new value is valid.
 				return &target.Error{Kind: "account", Step: "verify", Message: "the server is away"}, false
 			}
 			return nil, false
@@ -444,8 +446,8 @@ func TestHangingTargets(t *testing.T) {
 					}
 					return true
 				})
-				// There are eight workers. Each hung server occupies one for a single timeout on
-				// its first try.
+				// The time limit allows for the hung servers. The first call to each of them blocks
+				// one of the eight workers until the call times out.
 				if d := time.Since(start); d > 8*time.Minute {
 					t.Errorf("it took %v", d)
 				}
@@ -583,8 +585,8 @@ func TestSchedules(t *testing.T) {
 		}
 		stop()
 
-		// There is no leader for three hours. One rotation makes up for the missed runs, and the
-		// schedule continues.
+		// There is no leader for three hours. The next leader runs a single rotation for all those
+		// that were missed, and then follows the schedule again.
 		sleepUntil(at(9, 0))
 		stop = w.elect(engine(map[string]target.Target{"account": s}))
 		sleepUntil(at(9, 29))
@@ -596,7 +598,7 @@ func TestSchedules(t *testing.T) {
 			t.Errorf("%d rotations, want 6", n)
 		}
 
-		// While paused, only manual runs happen.
+		// While the schedule is paused, the secret is rotated only on a user's request.
 		w.must(w.do(&fsm.RotationPause{Vault: "ml", Path: "db", Paused: true}))
 		sleepUntil(at(12, 0))
 		if n := len(w.history("db")); n != 6 {
@@ -694,8 +696,9 @@ func TestSealedInTheMiddle(t *testing.T) {
 	})
 }
 
-// The vault's key is rotated during a rotation. Stored values stay readable. A value that was
-// encrypted with the old key but not yet committed is generated again.
+// The vault's encryption key is rotated while a secret is being rotated. Stored values stay
+// readable. If the secret's new value was encrypted with the old key but not yet committed, it is
+// generated again.
 func TestVaultKeyRotatedInTheMiddle(t *testing.T) {
 	for _, at := range []string{"called stage", "recorded stage", "recorded promote"} {
 		synctest.Test(t, func(t *testing.T) {

@@ -10,5 +10,6 @@ func (e *Engine) SetDiskFull(full func() bool) {
 	e.diskFull = func(*cluster.Node) bool { return full() }
 }
 
-// SetMaxBytes replaces the quota of secret bytes that the engine assumes for delegated vaults.
+// SetMaxBytes overrides the limit on the total size of a delegated vault's secrets. The engine then
+// uses n bytes, regardless of the vault's quota.
 func (e *Engine) SetMaxBytes(n int64) { e.maxBytes = func(uint32) int64 { return n } }

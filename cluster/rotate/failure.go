@@ -15,21 +15,21 @@ import (
 )
 
 const (
-	// gapLimit is how long the Apply or Verify step may keep failing before the attempt is aborted.
-	// It applies to accounts that have only one password at a time, whose clients may be locked out
-	// until the new password is published.
+	// gapLimit is how long the Apply or Verify step may keep failing before the rotation is
+	// aborted. The limit applies only to accounts that have one password at a time. Clients of such
+	// an account may be unable to log in until the cluster publishes the new password.
 	gapLimit = 10 * time.Second
 	// verifyTries is how many times a login is tried before a permanent error is accepted as final.
 	verifyTries = 3
-	// An attempt that was aborted because of gapLimit is repeated after reattemptDelay, which
-	// doubles each time. It is repeated at most maxReattempts times in a row, because each attempt
-	// may lock jobs out again.
+	// If a rotation is aborted because of gapLimit, it is started again after reattemptDelay, and
+	// the delay doubles each time. This happens at most maxReattempts times in a row, because each
+	// try may prevent jobs from logging in again.
 	reattemptDelay = 5 * time.Minute
 	maxReattempts  = 3
 	// triesBeforeProbing is how many times the rollback of a password change may fail before the
-	// engine retries less often. Between those retries, the engine only checks whether the servers
-	// are reachable (target.Prober). The limit applies only to accounts that have one password at a
-	// time.
+	// engine reduces its retry rate. From then on, the engine mostly just probes whether the
+	// servers are reachable (target.Prober). This applies only to accounts that have one password
+	// at a time.
 	triesBeforeProbing = 60
 	probeTimeout       = 3 * time.Second
 	// abandonBackoff is the maximum backoff while an attempt is being aborted and a target server
@@ -81,11 +81,13 @@ func (e *Engine) holdsOneValue(r *fsm.Rotation) bool {
 	return ok && s.HoldsOneValue(r.Options.Map())
 }
 
-// HoldsOneValue returns the value for r.OneValue, from the target and options of r.
+// HoldsOneValue reports whether the account that r rotates has only one password at a time. It
+// derives this from the target and options of r. Callers store the result in r.OneValue.
 func (e *Engine) HoldsOneValue(r fsm.Rotation) bool { return e.holdsOneValue(&r) }
 
-// inGap reports whether clients may currently be locked out: the server may already have the new
-// password, while clients still receive the old one.
+// inGap reports whether clients may currently be unable to log in. That is the case when the
+// account has only one password at a time, and the server may already have the new password while
+// clients still receive the old one.
 func (e *Engine) inGap(r *fsm.Rotation) bool { return r.Attempt.Pending() && e.holdsOneValue(r) }
 
 // recordFailure commits a step's failure to the replicated state, together with either the retry
@@ -131,8 +133,8 @@ func truncate(text string, size int) string {
 	return strings.ToValidUTF8(text[:min(len(text), size)], "")
 }
 
-// shouldAbandon reports whether a failure aborts the attempt. The `nextRun` result is the cluster
-// time at which to start the next attempt, or 0 to keep the scheduled time.
+// shouldAbandon reports whether the failure f should abort the rotation in progress. The `nextRun`
+// result is the cluster time at which to rotate again, or 0 to keep the scheduled time.
 func (t *runner) shouldAbandon(r *fsm.Rotation, f *failure) (yes bool, nextRun int64) {
 	state, lasts := r.Attempt.State, t.Now().Sub(time.UnixMilli(r.Attempt.Since))
 	switch {
@@ -156,8 +158,8 @@ func (t *runner) shouldAbandon(r *fsm.Rotation, f *failure) (yes bool, nextRun i
 	return f.permanent && r.Tries+1 >= verifyTries, 0
 }
 
-// nextAttemptTime returns the cluster time at which to start a new attempt, after one was aborted
-// because of gapLimit. It returns 0 if the next attempt should wait for the regular schedule.
+// nextAttemptTime returns the cluster time at which to retry a rotation that was aborted because of
+// gapLimit. It returns 0 if the retry should wait for the regular schedule.
 func (t *runner) nextAttemptTime(r *fsm.Rotation) int64 {
 	failed := 0
 	for _, h := range slices.Backward(t.Store().RotationHistory(r.Vault, r.Path)) {
@@ -202,9 +204,9 @@ func (t *runner) backoff(r *fsm.Rotation, f *failure) time.Duration {
 	return d/2 + rand.N(d/2+1)
 }
 
-// shouldSkipRetry reports whether to skip the next retry of a rollback, because no additional
-// target server has become reachable. Skipping keeps a long outage from flooding the audit log.
-// Some retries run anyway, in case the problem was fixed in another way.
+// shouldSkipRetry reports whether to skip the next retry of a failed rollback. A retry is skipped
+// if no unreachable target server has come back, so that a long outage does not flood the audit
+// log. An occasional retry still runs, in case the problem was fixed in another way.
 func (t *runner) shouldSkipRetry(ctx context.Context, e *entry) bool {
 	r := &e.r
 	to, ok := t.cfg.Targets[r.Target].(target.Prober)
@@ -229,13 +231,14 @@ func (t *runner) shouldSkipRetry(ctx context.Context, e *entry) bool {
 	return e.reachable <= before && t.Now().Sub(time.UnixMilli(r.FailedAt)) < pause
 }
 
-// abandon aborts an attempt whose new value the target server does not accept. It rolls the change
-// back, and then checks which value the server accepts, so that a working value is never discarded.
+// abandon aborts a rotation whose new value the target server does not accept. It rolls the change
+// back. It then checks whether the server accepts the old or the new value, so that a working value
+// is never discarded.
 func (t *runner) abandon(ctx context.Context, r *fsm.Rotation) error {
 	if err := t.call(ctx, r, "fence", target.Target.Fence); err != nil {
-		// The rollback (Target.Fence) failed. If the error is permanent and the server still
-		// accepts only the old value, there is nothing to roll back, so end the attempt anyway. The
-		// new value stays stored as a precaution.
+		// The rollback (Target.Fence) failed. If the error is permanent and the server accepts only
+		// the old value, there is nothing to roll back, so the rotation can end anyway. The new
+		// value stays stored as a precaution.
 		if permanent(err) && (r.Attempt.Old == 0 || t.verifyOldValue(ctx, r) == nil) &&
 			permanent(t.verifyNewValue(ctx, r)) {
 			return t.advance(ctx, r, fsm.RotationDropped)
@@ -253,8 +256,8 @@ func (t *runner) abandon(ctx context.Context, r *fsm.Rotation) error {
 	return t.advance(ctx, r, to)
 }
 
-// stateAfterFence checks whether the server accepts the old or the new value after the rollback,
-// and returns the resulting state.
+// stateAfterFence returns the rotation's next state after a rollback (Target.Fence). The state
+// depends on whether the server now accepts the old or the new value.
 func (t *runner) stateAfterFence(ctx context.Context, r *fsm.Rotation) (fsm.RotationState, error) {
 	var old error
 	if r.Attempt.Old != 0 {

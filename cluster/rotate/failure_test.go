@@ -86,9 +86,9 @@ func TestGapIsBounded(t *testing.T) {
 	}
 }
 
-// A rotation attempt that locks jobs out is repeated only a limited number of times. In this test,
-// the secret being rotated is also the admin credential, so the rollback must log in with the new
-// password.
+// If a failing rotation prevents jobs from logging in, it is retried only a limited number of
+// times. In this test, the secret being rotated is also the admin credential, so the rollback must
+// log in with the new password.
 func TestGapsDoNotRepeatForEver(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newAccount("first")
@@ -162,8 +162,8 @@ func TestRotationWaitsForAStandby(t *testing.T) {
 }
 
 // A rotation finishes only if the new password is still valid after the grace period. The test
-// invalidates it in two ways: a server that never received the password takes over, or someone sets
-// another password manually.
+// invalidates the new password in two ways: by a failover to a server that never received it, and
+// by setting another password manually.
 func TestFinishedOnlyIfTheNewValueLogsIn(t *testing.T) {
 	for _, has := range []string{"first", "by hand"} {
 		synctest.Test(t, func(t *testing.T) {

@@ -35,8 +35,8 @@ type fixture struct {
 	real  bool // use the real clock, for tests against real servers
 	mu    sync.Mutex
 	build fsmtest.Builder
-	// lose injects faults into proposals. It returns the error that Propose should return, and
-	// whether the record is applied despite that error.
+	// lose injects faults into proposals. Its `err` result is the error that Propose returns. Its
+	// `applies` result says whether the record is applied despite that error.
 	lose func(body fsm.Body) (err error, applies bool)
 }
 
@@ -102,8 +102,8 @@ func (w *fixture) must(cmd fsm.Command) fsm.Result {
 	return r
 }
 
-// leader is the fixture as one leadership term sees it. It rejects proposals after that term has
-// ended.
+// leader is a fake cluster leader for one leadership term, backed by the fixture. It rejects
+// proposals after its term has ended.
 type leader struct {
 	*fixture
 	term uint64
@@ -150,7 +150,7 @@ func (w *fixture) newTerm() uint64 {
 	return w.build.Term
 }
 
-// elect begins a term, which ends when stop is called.
+// elect starts a new leadership term and runs e in it. The returned stop function ends the term.
 func (w *fixture) elect(e *rotate.Engine) (stop func()) {
 	term := w.newTerm()
 	ctx, cancel := context.WithCancel(context.Background())

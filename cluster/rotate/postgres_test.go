@@ -22,8 +22,8 @@ import (
 
 var postgresTargets = map[string]target.Target{"postgresql": postgres.New()}
 
-// points lists the positions between two rotation steps, by the names that the engine passes to its
-// test hook.
+// points lists the names of the engine's test hook points, which lie between the steps of a
+// rotation.
 var points = []string{
 	"before stage", "called stage", "recorded stage", "before apply", "called apply", "recorded apply", "before verify",
 	"called verify", "recorded verify", "before promote", "recorded promote", "before grace", "recorded grace",
@@ -56,9 +56,9 @@ func pgOptions(pg *servertest.Postgres, more map[string]string) (list fsm.Target
 	return list
 }
 
-// The leader crashes between any two steps of a rotation on a real PostgreSQL server, with one role
-// and with two. The next leader finishes the rotation. Afterward the server accepts the current
-// password and rejects the old one.
+// The leader crashes between two steps of a rotation on a real PostgreSQL server. The test covers
+// every pair of consecutive steps, in single-role and in alternating-role mode. The next leader
+// finishes the rotation. Afterward the server accepts the current password and rejects the old one.
 func TestEveryGapAtPostgreSQL_Slow(t *testing.T) {
 	pg := startPrimary(t)
 	for _, mode := range []string{"single", "alternating"} {

@@ -23,7 +23,8 @@ func (w *fixture) delegate(quota uint32) {
 	w.must(w.do(&d))
 }
 
-// A delegated vault uses only its part of the 8 workers, and all its rotations still finish.
+// A delegated vault uses only the fraction of the 8 workers that its quota allows. All its
+// rotations still finish.
 func TestQuotaOfWorkers(t *testing.T) {
 	for quota, want := range map[uint32]int64{1: 1, 50: 4} {
 		synctest.Test(t, func(t *testing.T) {
@@ -53,8 +54,8 @@ func TestQuotaOfWorkers(t *testing.T) {
 	}
 }
 
-// Rotations continue in a full vault. At twice the quota, a running attempt still finishes, but the
-// next one waits until there is room.
+// Rotations continue in a vault that has reached its storage quota. Once the vault stores twice its
+// quota, a rotation in progress still finishes, but the next rotation waits until there is room.
 func TestRotationsCannotMultiplyTheQuota(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newFixture(t)

@@ -21,9 +21,10 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// The backup is taken during a rotation, after PostgreSQL got the new password but before that was
-// committed. The original cluster then rotates again. The restored cluster finishes the interrupted
-// rotation with its own staged value, and starts no other rotation until a user requests one.
+// A backup is taken during a rotation: PostgreSQL already has the new password, but the cluster has
+// not yet committed that step. The original cluster then rotates again. The restored cluster
+// finishes the interrupted rotation with the new password from the backup. It starts no other
+// rotation until a user requests one.
 func TestRestoredInTheMiddle_Slow(t *testing.T) {
 	pg := startPrimary(t)
 	var stopped atomic.Bool

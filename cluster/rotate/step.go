@@ -55,7 +55,8 @@ func (t *runner) step(ctx context.Context, r *fsm.Rotation) error {
 	return err
 }
 
-// transition runs the step for the attempt's current state. fsm/rotation.go has the state diagram.
+// transition runs the step that follows the rotation's current state. fsm/rotation.go has the state
+// diagram.
 func (t *runner) transition(ctx context.Context, r *fsm.Rotation) error {
 	switch r.Attempt.State {
 	case fsm.RotationIdle:
@@ -106,10 +107,11 @@ func (t *runner) verifyMAC(r *fsm.Rotation) error {
 	return err
 }
 
-// operation is one method of a target, or a sequence of them.
+// operation is a function that calls one or more methods of a target.
 type operation func(target.Target, context.Context, target.Attempt) error
 
-// maxMethodCalls is the length of the longest such sequence, which is in retire.
+// maxMethodCalls is the largest number of target methods that one operation calls. The retire
+// operation makes that many calls.
 const maxMethodCalls = 5
 
 // TimeLimited is implemented by a target whose calls have a timeout that users configure. The
@@ -160,8 +162,8 @@ func (t *runner) call(ctx context.Context, r *fsm.Rotation, step string, f opera
 	ownAdmin := r.Attempt.Pending() && a.Config[target.OptionAdmin] == secret
 	err = t.callWithTimeout(ctx, r, secret, limit, wipe, func(ctx context.Context) error {
 		err := f(kind, ctx, a)
-		// The rotated account is also the administrator account, and this attempt may already have
-		// changed its password. Retry with the new password.
+		// The rotated account is also the administrator account. The login may have failed because
+		// this rotation has already changed the password, so retry with the new password.
 		if ownAdmin && errors.Is(err, target.ErrRejected) {
 			a.Admin = a.New
 			return f(kind, ctx, a)
@@ -177,8 +179,8 @@ func (t *runner) call(ctx context.Context, r *fsm.Rotation, step string, f opera
 	return nil
 }
 
-// stage generates the new value and commits it. From then on the attempt uses this value, even if
-// the leader changes.
+// stage generates the secret's new value and commits it. The remaining steps of the rotation use
+// this value, even if the leader changes.
 func (t *runner) stage(ctx context.Context, r *fsm.Rotation) error {
 	nextRun, err := t.nextRun(r)
 	if err != nil {
@@ -251,9 +253,9 @@ func (e *Engine) CheckQuota(store *fsm.Store, vault string) error {
 	return &failure{message: overQuota}
 }
 
-// attemptID returns a UUIDv7 based on cluster time (RFC 9562, section 5.7). A later attempt for a
-// secret has a larger ID, whichever node started it. Targets compare the IDs to detect a delayed
-// call from an earlier attempt.
+// attemptID returns the ID for one execution (attempt) of a rotation. The ID is a UUIDv7 based on
+// cluster time (RFC 9562, section 5.7), so a later attempt has a larger ID, whichever node starts
+// it. Targets compare the IDs to detect a delayed call from an earlier attempt.
 func (t *runner) attemptID() (id [16]byte) {
 	rand.Read(id[:])
 	binary.BigEndian.PutUint64(id[:8], uint64(t.Now().UnixMilli())<<16|uint64(binary.BigEndian.Uint16(id[6:8])))
@@ -283,7 +285,7 @@ func (t *runner) nextRun(r *fsm.Rotation) (int64, error) {
 	return next.UnixMilli(), nil
 }
 
-// advance commits the attempt's transition to another state.
+// advance commits the transition of the rotation from its current state to the state `to`.
 func (t *runner) advance(ctx context.Context, r *fsm.Rotation, to fsm.RotationState) error {
 	return t.record(ctx, r, actionTo[to], "", &fsm.RotationStep{
 		Vault: r.Vault, Path: r.Path, ID: r.Attempt.ID, From: r.Attempt.State, To: to,

@@ -114,8 +114,8 @@ func (g *group[S]) stageFails(reason string) {
 	}
 }
 
-// resets checks that a secret that is out of sync with the server fails to rotate until a user
-// requests a reset.
+// resets checks the case where the stored password does not match the server's. Rotation must fail
+// until a user requests a reset.
 func (g *group[S]) resets() {
 	g.first = loginOf(g.user, "wrong")
 	g.finds(target.Failed, "--reset")
@@ -128,8 +128,8 @@ func (g *group[S]) resets() {
 	g.rotate(a)
 }
 
-// ownAccount checks that the administrator's account can be rotated only through the admin secret
-// itself.
+// ownAccount checks that the administrator's own account can be rotated only if the secret being
+// rotated is also the rotation's admin secret.
 func (g *group[S]) ownAccount() {
 	g.first = g.admin
 	g.rejected("is the administrator's account")

@@ -64,8 +64,8 @@ func (s apiService) conforms(t *testing.T) {
 	})
 }
 
-// leaderKilled kills the leader between any two steps. A job must be able to log in at that moment,
-// and the next leader must finish the rotation.
+// leaderKilled tests killing the leader at each point between two steps of a rotation. A job must
+// be able to log in at that moment, and the next leader must finish the rotation.
 func (s apiService) leaderKilled(t *testing.T) {
 	l, w := s.account(t), newFixture(t)
 	w.real = true
@@ -124,7 +124,7 @@ func (s apiService) stoppedAtEveryStep(t *testing.T) {
 	}
 }
 
-// common runs the tests that every service must pass and that do not stop the server.
+// common runs the tests that apply to every service, except for those that stop the server.
 func (s apiService) common(t *testing.T) {
 	t.Run("conformance", s.conforms)
 	t.Run("leader killed", s.leaderKilled)
@@ -157,7 +157,7 @@ func apiAttempt(l topology) target.Attempt {
 	}
 }
 
-// apiRotate runs the steps of an attempt directly on the target, without the engine.
+// apiRotate runs the steps of one rotation directly on the target, without the engine.
 func apiRotate(t *testing.T, l topology, a target.Attempt) target.Attempt {
 	t.Helper()
 	var err error

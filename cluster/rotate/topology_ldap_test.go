@@ -24,8 +24,9 @@ func newDirectory(t *testing.T) *directory {
 		target: ldap.New(), options: d.primary.Config(), admin: loginOf(servertest.LDAPRotator,
 			servertest.LDAPPassword), first: loginOf(dn, "first"),
 		login: func(v target.Value) (results []error) {
-			// Try the replica first. Otherwise it could replicate the primary's failed login, add
-			// its own, and lock the account.
+			// Log in at the replica first. If the primary came first and the login failed, the
+			// replica could receive that failure by replication. A second failed login at the
+			// replica would then lock the account.
 			for _, s := range []*servertest.LDAP{d.replica, d.primary} {
 				if s != d.stopped {
 					results = append(results, s.Login(string(v["username"].Reveal()), password(v)))

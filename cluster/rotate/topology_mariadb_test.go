@@ -198,7 +198,8 @@ func TestTopologyMariaDB(t *testing.T) {
 	try("lease", myLease)
 }
 
-// myLease checks that revoking a lease also terminates its sessions at the other server.
+// myLease checks that revoking a lease also terminates the leased user's sessions on the second
+// server, g.b.
 func myLease(t *testing.T, g myGroup) {
 	g.name("verify_at", g.b)
 	users := mariadb.NewUsers()
@@ -232,8 +233,8 @@ func TestTopologyMariaDBTrouble(t *testing.T) {
 	for _, at := range []string{"before apply", "before retire"} {
 		try("a replica lags "+at, func(t *testing.T, g myGroup) {
 			g.name("verify_at", g.b)
-			// The logins that fail while the rotation waits for the replica must not get the
-			// account blocked.
+			// While the rotation waits for the replica, its logins there fail. Those failures must
+			// not cause the server to block the account.
 			g.b.Exec(t, "SET GLOBAL max_password_errors = 2")
 			g.at, g.trouble, g.repair = at, func() {
 				g.b.Exec(t, "STOP SLAVE SQL_THREAD")

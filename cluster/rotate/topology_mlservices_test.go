@@ -17,8 +17,9 @@ import (
 
 const firstPassword = "first-password"
 
-// passwordService returns the tests for a built-in description with two accounts. The `add`
-// callback creates a user whose password is firstPassword. The user "rotator" must exist.
+// passwordService returns the test setup for a service whose rotation alternates between two
+// password accounts. `description` names the built-in description of the service's HTTP API. The
+// `add` callback creates a user whose password is firstPassword. The user "rotator" must exist.
 func passwordService(description string, server *servertest.PasswordAPI, add func(*testing.T, string)) apiService {
 	return apiService{kind: "http-key", server: &server.API, account: func(t *testing.T) topology {
 		name := "train &+" + rand.Text()[:8] + "@example.com"
@@ -38,7 +39,7 @@ func passwordService(description string, server *servertest.PasswordAPI, add fun
 	}}
 }
 
-// misconfigured checks that the dry run finds mistakes in the accounts.
+// misconfigured checks that the dry run detects misconfigured accounts.
 func (s apiService) misconfigured(t *testing.T) {
 	l := s.account(t)
 	l.admin = s.account(t).first
@@ -61,8 +62,9 @@ func TestMLflow(t *testing.T) {
 	s.common(t)
 	t.Run("misconfigured", s.misconfigured)
 
-	// MLflow 3.18.0 (observed): an experiment belongs to the user who created it. With
-	// default_permission=NO_PERMISSIONS, the other account gets 403 until both share a role.
+	// In MLflow 3.18.0 (observed), an experiment belongs to the user who created it. With
+	// default_permission=NO_PERMISSIONS, the rotation's second account gets 403 for the first
+	// account's experiments until both accounts share a role.
 	t.Run("experiments need a shared role", func(t *testing.T) {
 		l := s.account(t)
 		post := func(v target.Value, path string, body map[string]any) (map[string]any, error) {

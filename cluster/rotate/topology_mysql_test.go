@@ -22,8 +22,8 @@ import (
 	"github.com/hizo/hizo/cluster/target/targettest"
 )
 
-// These tests run with `make e2e SUITE=mysql`. What their comments say about MySQL was observed
-// with versions 8.4.2 and 9.6.0. The section names refer to the MySQL Reference Manual.
+// These tests run with `make e2e SUITE=mysql`. The MySQL behavior described in their comments was
+// observed with versions 8.4.2 and 9.6.0. Quoted titles are sections of the MySQL Reference Manual.
 
 // mysqlGroup is a MySQL primary and its replicas, if any.
 type mysqlGroup struct {
@@ -31,9 +31,9 @@ type mysqlGroup struct {
 	db *servertest.MySQL // the primary
 }
 
-// newMySQLGroup creates the accounts $user and $user_b, and creates the administrator $rotator with
-// the statements of docs/reference/rotation-targets.md. It runs those for dynamic users only if
-// `leases` is set.
+// newMySQLGroup creates the accounts $user and $user_b. It also creates the administrator $rotator,
+// by running the SQL statements in docs/reference/rotation-targets.md. The statements that only
+// dynamic users need are run only if `leases` is true.
 func newMySQLGroup(t *testing.T, leases bool, servers ...*servertest.MySQL) mysqlGroup {
 	g := mysqlGroup{newGroup(t, mariadb.NewMySQL(), servers), servers[0]}
 	page, err := os.ReadFile("../../docs/reference/rotation-targets.md")
@@ -68,7 +68,7 @@ func (g mysqlGroup) alternating() {
 	g.options["mode"], g.options["accounts"] = "alternating", g.user+","+g.user+"_b"
 }
 
-// staged returns a new attempt with its new value.
+// staged returns a new target.Attempt for which Stage has already generated the new value.
 func (g mysqlGroup) staged() target.Attempt {
 	g.t.Helper()
 	a := g.attempt()
@@ -154,21 +154,24 @@ func TestMySQLRotation(t *testing.T) {
 	try := func(name string, test func(*testing.T, mysqlGroup)) {
 		t.Run(name, func(t *testing.T) { test(t, newMySQLGroup(t, false, db)) })
 	}
-	// MySQL has no variable max_statement_time, and responds to it with error 1193.
+	// The mariadb target uses the variable max_statement_time. MySQL does not have that variable,
+	// and returns error 1193.
 	try("the target mariadb names the target mysql", func(t *testing.T, g mysqlGroup) {
 		g.target = mariadb.New()
 		g.rejected("is MySQL: use --target mysql")
 		g.says("--kind mysql", mariadb.NewUsers().Create(t.Context(),
 			target.User{Name: "u", Password: g.first["password"], Config: g.options, Admin: g.admin}))
 	})
-	// "Dual Password Support": RETAIN CURRENT PASSWORD and DISCARD OLD PASSWORD leave sessions open.
+	// RETAIN CURRENT PASSWORD and DISCARD OLD PASSWORD leave sessions open (MySQL manual, "Dual
+	// Password Support").
 	try("sessions stay", func(t *testing.T, g mysqlGroup) {
 		works := db.Hold(t, g.user, "first")
 		g.finds(target.Passed, "may change accounts")
 		g.run(t)
 		g.must(works())
 	})
-	// "Dual Password Support": a second RETAIN CURRENT PASSWORD replaces the secondary password.
+	// A second RETAIN CURRENT PASSWORD replaces the secondary password (MySQL manual, "Dual
+	// Password Support").
 	try("repeated and delayed calls push no password out", func(t *testing.T, g mysqlGroup) {
 		const retain = "ALTER USER $user_b IDENTIFIED BY 'next' RETAIN CURRENT PASSWORD"
 		g.exec(retain, retain)
@@ -187,8 +190,10 @@ func TestMySQLRotation(t *testing.T) {
 			t.Errorf("the attributes are %s, want %s", got, want)
 		}
 	})
-	// "The Password Validation Component" rejects a password of only letters and digits (1819), and
-	// "Password Reuse Policy" rejects going back to the old one (3638). Neither applies to a hash.
+	// MySQL's password validation rejects a password of only letters and digits (error 1819), and
+	// its reuse policy rejects a return to the old password (error 3638). Neither check applies
+	// when the password is set as a hash. See "The Password Validation Component" and "Password
+	// Reuse Policy" in the MySQL manual.
 	try("password policies", func(t *testing.T, g mysqlGroup) {
 		g.exec("ALTER USER $user PASSWORD HISTORY 5 PASSWORD REQUIRE CURRENT", "ALTER USER $user IDENTIFIED BY 'first'")
 		g.fails(3638, g.as(g.rotator, "ALTER USER $user IDENTIFIED BY 'first'"))
@@ -200,8 +205,9 @@ func TestMySQLRotation(t *testing.T) {
 		g.fails(1045, g.login(a.New)[0])
 		g.run(t)
 	})
-	// "Cache Operation for SHA-2 Pluggable Authentication": a password change removes the account
-	// from the cache. A client without TLS and RSA then gets 1045 until another client has logged in.
+	// A password change removes the account from MySQL's authentication cache. A client that uses
+	// neither TLS nor RSA then gets error 1045 until another client has logged in (MySQL manual,
+	// "Cache Operation for SHA-2 Pluggable Authentication").
 	try("clients without TLS and RSA", func(t *testing.T, g mysqlGroup) {
 		g.must(db.Login(g.user+"_b", "other"), db.LoginCached(g.user+"_b", "other"))
 		g.exec("ALTER USER $user_b IDENTIFIED BY 'next' RETAIN CURRENT PASSWORD")
@@ -212,7 +218,8 @@ func TestMySQLRotation(t *testing.T) {
 		g.login = func(v target.Value) []error { return []error{db.LoginCached(apiUser(v), password(v))} }
 		g.run(t)
 	})
-	// "Failed-Login Tracking and Temporary Account Locking": the lock outlasts a new password (3955).
+	// An account that failed logins have locked stays locked after a password change, and logins
+	// get error 3955 (MySQL manual, "Failed-Login Tracking and Temporary Account Locking").
 	try("a stale job has blocked the account", func(t *testing.T, g mysqlGroup) {
 		g.exec("ALTER USER $user FAILED_LOGIN_ATTEMPTS 1 PASSWORD_LOCK_TIME UNBOUNDED")
 		g.fails(3955, db.Login(g.user, "stale"))
@@ -230,7 +237,8 @@ func TestMySQLRotation(t *testing.T) {
 		g.must(g.target.Apply(t.Context(), a))
 		g.fails(3118, g.login(a.New)[0])
 	})
-	// "Dual Password Support": RETAIN fails if the plugin changes, or if the password is empty.
+	// RETAIN CURRENT PASSWORD fails if the authentication plugin changes, or if the password is
+	// empty (MySQL manual, "Dual Password Support").
 	for _, plugin := range []string{"sha256_password", "mysql_native_password"} {
 		try("the account keeps "+plugin, func(t *testing.T, g mysqlGroup) {
 			if db.Query(t, "SELECT 1 FROM information_schema.PLUGINS WHERE PLUGIN_NAME = ?", plugin) == nil {
@@ -280,8 +288,9 @@ func TestMySQLLeases(t *testing.T) {
 	try := func(name string, test func(*testing.T, mysqlGroup)) {
 		t.Run(name, func(t *testing.T) { test(t, newMySQLGroup(t, true, db)) })
 	}
-	// "Orphan Stored Objects": DROP USER fails with 4006 for the definer of a view, unless the
-	// administrator has ALLOW_NONEXISTENT_DEFINER.
+	// To drop a user who is the definer of a view, the administrator needs
+	// ALLOW_NONEXISTENT_DEFINER. Without it, DROP USER fails with error 4006 (MySQL manual, "Orphan
+	// Stored Objects").
 	try("the user has created a view", func(t *testing.T, g mysqlGroup) {
 		u, other := g.lease(users), g.lease(users)
 		g.must(g.as(u.Name, "CREATE VIEW iris.a AS SELECT 1"), g.as(other.Name, "CREATE VIEW iris.b AS SELECT 1"))
@@ -290,8 +299,9 @@ func TestMySQLLeases(t *testing.T) {
 		g.drops(users, other, target.ErrPermanent)
 		g.says("ALLOW_NONEXISTENT_DEFINER", users.Drop(t.Context(), other))
 	})
-	// "DROP USER Statement": sessions stay open. CONNECTION_ADMIN can kill them, but the process
-	// list omits them without PROCESS.
+	// DROP USER leaves the user's sessions open (MySQL manual, "DROP USER Statement"). The
+	// administrator needs the PROCESS privilege to list those sessions, and CONNECTION_ADMIN to
+	// kill them.
 	for _, privilege := range []string{"PROCESS", "CONNECTION_ADMIN"} {
 		try("sessions cannot be ended without "+privilege, func(t *testing.T, g mysqlGroup) {
 			u := g.lease(users)
@@ -313,7 +323,8 @@ func TestMySQLLeases(t *testing.T) {
 			}
 		})
 	}
-	// information_schema.PROCESSLIST shows a session that runs a procedure under the definer's name.
+	// While a session runs a stored procedure, information_schema.PROCESSLIST shows the procedure's
+	// definer as the session's user.
 	try("a session runs another user's procedure", func(t *testing.T, g mysqlGroup) {
 		u, ended := g.lease(users), make(chan error, 1)
 		go func() { ended <- g.as(u.Name, "CALL iris.wait()") }()

@@ -15,8 +15,8 @@ import (
 	"github.com/hizo/hizo/crypto/secret"
 )
 
-// recommended returns code block number n (from 0) in the given language from the PgBouncer
-// documentation.
+// recommended returns the nth code block in the given language from docs/guides/pgbouncer.md. The
+// first block has n = 0.
 func recommended(t *testing.T, language string, n int) string {
 	text, err := os.ReadFile("../../docs/guides/pgbouncer.md")
 	if err != nil {
@@ -25,8 +25,9 @@ func recommended(t *testing.T, language string, n int) string {
 	return regexp.MustCompile("(?s)```"+language+"\n(.*?)```").FindAllStringSubmatch(string(text), -1)[n][1]
 }
 
-// poolerWithFile starts a PgBouncer whose auth_file has a copy of the role's verifier. It keeps no
-// connection to the server, so each query shows whether PgBouncer can still log in there.
+// poolerWithFile starts a PgBouncer whose auth_file has a copy of the role's password verifier.
+// This PgBouncer keeps no open connections to PostgreSQL, so each query tests whether it can still
+// log in to PostgreSQL.
 func (l *pgTopology) poolerWithFile(t *testing.T, pg *servertest.Postgres) *servertest.PgBouncer {
 	verifier := pg.Query(t, "SELECT rolpassword FROM pg_authid WHERE rolname = $1", l.role)[0]
 	b := pg.StartPgBouncer(t, recommended(t, "ini", 1)+"server_lifetime = 0",

@@ -95,8 +95,8 @@ func (l *pgTopology) stops(t *testing.T, at string, port int, stop, start func(t
 	l.repair = func() { start(t); l.ports = all }
 }
 
-// inBothModes runs a topology test with one role and with two. If shared is nil, it starts a new
-// server for each mode.
+// inBothModes runs a topology test in both rotation modes: alternating between two roles, and with
+// a single role. If shared is nil, it starts a new server for each mode.
 func inBothModes(
 	t *testing.T, shared *servertest.Postgres, name string, build func(*testing.T, *servertest.Postgres, *pgTopology),
 ) {
@@ -113,8 +113,8 @@ func inBothModes(
 	}
 }
 
-// TestTopologyPostgreSQL is the one PostgreSQL topology that runs without -topologies. It has a
-// primary, a standby, a PgBouncer and its sidecar.
+// TestTopologyPostgreSQL is the only PostgreSQL topology test that runs without the -topologies
+// flag. It uses a primary, a standby, a PgBouncer and its sidecar.
 func TestTopologyPostgreSQL(t *testing.T) {
 	pg := startPrimary(t)
 	l := newPgTopology(t, pg, "alternating")
@@ -208,7 +208,7 @@ func TestTopologyPostgreSQLStandbys(t *testing.T) {
 	})
 }
 
-// The former primary never comes back.
+// The standby takes over from the primary, and the former primary never comes back.
 func TestTopologyPostgreSQLFailOver(t *testing.T) {
 	long(t)
 	failOver := func(t *testing.T, pg *servertest.Postgres, l *pgTopology, at string) *servertest.Postgres {

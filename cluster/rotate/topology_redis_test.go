@@ -27,8 +27,9 @@ func atRedis(t *testing.T, name string, servers []*servertest.Redis, test func(*
 		g := newGroup(t, redis.New(), servers)
 		for _, s := range servers {
 			for _, user := range s.Do(t, "ACL", "USERS").([]any) {
-				// delete the users that record discovered servers, so that each test starts without
-				// any
+				// The Redis target remembers the servers that it has discovered in ACL users named
+				// hizo-servers-*. Delete those users, so that each test starts with no known
+				// servers.
 				if strings.HasPrefix(fmt.Sprintf("%s", user), "hizo-servers-") {
 					s.Do(t, "ACL", "DELUSER", user)
 				}

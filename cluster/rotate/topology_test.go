@@ -46,17 +46,18 @@ type topology struct {
 	at              string
 	trouble, repair func()
 
-	// rejection is empty if the rotation must succeed. Otherwise the rotation must fail without a
-	// new value, with this text in its failure reason.
+	// rejection is the text expected in the failure reason of a rotation that must fail without
+	// publishing a new value. If it is empty, the rotation must succeed.
 	rejection string
-	// unproven is set if, after the expected failure, the node cannot log in with the old value
-	// either. The attempt then keeps its new value instead of destroying it.
+	// unproven is set if the node cannot log in with the old value after the expected failure. The
+	// engine then cannot confirm that the old value works, so it keeps the new value instead of
+	// destroying it.
 	unproven bool
 }
 
-// run rotates the secret until the rotation finishes or fails. An injected fault may cause an
-// attempt to be aborted. In that case, the next attempt must finish without manual help, and so
-// must one more rotation after it.
+// run rotates the secret until the rotation finishes or fails. An injected fault may abort the
+// rotation. In that case, the automatic retry must succeed, and one further rotation must succeed
+// too.
 func (l topology) run(t *testing.T) {
 	t.Helper()
 	w := newFixture(t)
@@ -97,8 +98,8 @@ func (l topology) run(t *testing.T) {
 	defer close(resume)
 	defer close(over)
 
-	// open is true while an account with a single password may already have the new one, which
-	// clients do not get yet
+	// open is true while logins are allowed to fail: the account has a single password, the server
+	// may already have the new one, and clients still get the old one.
 	troubled, open := false, false
 	repair := sync.OnceFunc(func() {
 		if l.repair != nil {

@@ -12,12 +12,12 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// stepDryRun is the step name used for a dry run. Unlike real steps, a dry run is not tied to a
-// rotation attempt or a leadership term.
+// stepDryRun is the step name used for a dry run. Unlike real steps, a dry run does not belong to a
+// rotation in progress or to a leadership term.
 const stepDryRun = "dry-run"
 
-// releaseValues decrypts the values that a step needs, with one audit record for each. The returned
-// wipe function zeroes them.
+// releaseValues decrypts the secret values that a rotation step needs, and commits one audit record
+// for each. The returned wipe function zeroes the values.
 func (t *runner) releaseValues(
 	ctx context.Context, r *fsm.Rotation, step string,
 ) (a target.Attempt, wipe func(), err error) {
@@ -71,8 +71,9 @@ func (t *runner) releaseValues(
 	return a, func() { cluster.WipeReleased(values) }, nil
 }
 
-// releaseCurrent decrypts the current value of the secret VAULT/PATH, with an audit record. It
-// returns nil if there is none. The caller wipes the result.
+// releaseCurrent commits an audit record and decrypts the current value of a secret, whose name has
+// the form VAULT/PATH. It returns nil if the secret has no current value. The caller must wipe the
+// result.
 func (t *runner) releaseCurrent(ctx context.Context, secret, why string) (target.Value, error) {
 	vault, path, _ := strings.Cut(secret, "/")
 	values, err := t.Release(ctx, &fsm.ReadVersions{Refs: []fsm.Ref{{Vault: vault, Path: path}}},
@@ -96,8 +97,9 @@ func isValueMissing(err error) bool {
 // for one version.
 const maxValue = 512 << 10
 
-// copyStagedValue validates and copies a value that a target has generated. The copy is needed
-// because fields may alias the old value, which is wiped.
+// copyStagedValue validates and copies a new secret value that a target has generated. The new
+// value's fields may share memory with the old value, so without a copy, wiping the old value would
+// destroy them.
 func copyStagedValue(kind string, made target.Value) (target.Value, error) {
 	value := make(target.Value, len(made))
 	size := 0

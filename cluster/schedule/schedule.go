@@ -115,9 +115,9 @@ func (s *Schedule) parseCron(text string) error {
 	return nil
 }
 
-// Next returns the first time after the given one at which the schedule is due. If that time is
-// outside the windows, Next returns when the next window opens. ok is false if the schedule is not
-// due for years.
+// Next returns the first time later than `after` at which the schedule is due. If that time is
+// outside the schedule's windows, Next returns the time at which the next window opens. ok is false
+// if the schedule will not be due for years.
 func (s *Schedule) Next(after time.Time) (next time.Time, ok bool) {
 	if next, ok = s.nextIgnoringWindows(after); !ok || s.InWindow(next) {
 		return next, ok
@@ -134,8 +134,9 @@ func (s *Schedule) nextIgnoringWindows(after time.Time) (time.Time, bool) {
 		next := s.cron.Next(after)
 		return next, !next.IsZero()
 	}
-	// The cron library mishandles some daylight saving transitions. So let it compute in UTC, which
-	// has none, and convert the result to the schedule's time zone with fromWallClock.
+	// The cron library mishandles some daylight saving transitions. So pass it the local wall clock
+	// time as if it were UTC, which has no transitions. Then convert the result back to the
+	// schedule's time zone with fromWallClock.
 	wall := wallClock(after.In(s.zone))
 	for {
 		wall = s.cron.Next(wall)

@@ -101,8 +101,8 @@ func parseMinutes(text string) (int, error) {
 	return t.Hour()*60 + t.Minute(), nil
 }
 
-// span returns the start and end of the window that opens on the date of t. ok is false if it does
-// not open on that date.
+// span returns the start and end time of w on the date of t. ok is false if w does not open on that
+// date.
 func (w *window) span(t time.Time, zone *time.Location) (from, to time.Time, ok bool) {
 	if !w.days[t.Weekday()] {
 		return from, to, false

@@ -16,9 +16,10 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Limits on the time span and the size of an archive object. Each object ends at an audit log
-// checkpoint, normally the last checkpoint within both limits. If no checkpoint is within the
-// limits, the object extends to the next checkpoint.
+// objectSpan and objectBytes limit the time span and the size of an archive object (one file of
+// archived audit records). An object always ends at an audit log checkpoint, normally the last one
+// within both limits. If no checkpoint is within the limits, the object extends to the next
+// checkpoint.
 const (
 	objectSpan  = time.Hour
 	objectBytes = 64 << 20
@@ -26,7 +27,8 @@ const (
 
 const (
 	endLineBytes = 256 // bytes reserved for the last line of an export
-	// the size of the next object is not computed until this many records are waiting
+	// minRecordsToMeasure is the number of audit records that must be waiting before the archiver
+	// computes the size of the next archive object.
 	minRecordsToMeasure = 4096
 	maxOverlapScan      = 256 // maximum number of archive objects that objectsWith examines
 )
@@ -40,8 +42,8 @@ type objectStore interface {
 	// selfTest checks that the store works, and that it supports the features that the sink is
 	// configured to use.
 	selfTest(ctx context.Context) error
-	// checkDurable returns nil only if the object is safe to rely on as the only copy of its
-	// records.
+	// checkDurable returns nil only if the stored object is durable enough to be the only copy of
+	// its audit records.
 	checkDurable(ctx context.Context, o fsm.ArchiveObject) error
 	Close() error
 }
@@ -54,13 +56,14 @@ type archiver struct {
 	sink fsm.Sink
 	term *cluster.Term
 
-	// measureAt is the audit log size, in records, at which the next object is expected to be full
-	// (objectBytes).
+	// measureAt is the number of records in the audit log at which the next archive object is
+	// expected to reach its size limit, objectBytes.
 	measureAt    uint64
 	selfTestedAt time.Time // cluster time of the last successful self-test
 	readBacks    *sync.Map // the latest verification result of each archive, shared with the Engine
-	// unrecorded is an object that has been stored, but is not yet recorded in the replicated
-	// state. A retry records this object instead of storing a duplicate.
+	// unrecorded is an archive object that has been written to the object store, but whose
+	// description is not yet committed to the replicated state. A retry commits the description
+	// instead of writing a duplicate object.
 	unrecorded *fsm.ArchiveObject
 }
 
@@ -90,7 +93,8 @@ func (a *archiver) Ship(ctx context.Context, from, until uint64) (uint64, error)
 func (a *archiver) ship(ctx context.Context, from, until uint64) (uint64, error) {
 	store := a.term.Store()
 	if stored := objectsWith(store, a.sink, from); until == 0 && len(stored) > 0 {
-		// the object is in the replicated state, so an earlier attempt to record it succeeded
+		// The replicated state already lists the object, so an earlier proposal to add it
+		// succeeded.
 		a.unrecorded = nil
 		return stored[0].To, nil
 	}
@@ -127,8 +131,8 @@ func (a *archiver) ship(ctx context.Context, from, until uint64) (uint64, error)
 	return a.commitObject(ctx)
 }
 
-// commitObject records the stored object a.unrecorded in the replicated state. It returns the same
-// results as Ship.
+// commitObject adds a.unrecorded, an object that is already in the object store, to the replicated
+// state. It returns the same results as Ship.
 func (a *archiver) commitObject(ctx context.Context) (uint64, error) {
 	o := a.unrecorded
 	if _, err := a.term.Propose(ctx, o); err != nil {

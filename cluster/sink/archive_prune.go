@@ -20,22 +20,22 @@ const ActionPrune = "audit.prune"
 const (
 	selfTestInterval = 24 * time.Hour
 	pruneTimeSlice   = 5 * time.Second // time after which pruning pauses so that new objects can be stored
-	// how long an archive counts as verified, while pruning waits for the other archives to be
-	// verified
+	// readBackValidity is how long the verification of an archive stays valid. Pruning requires
+	// every archive to be verified, so an archive's result must last until the others are done.
 	readBackValidity = time.Hour
 )
 
-// readMark records that an archive was read back and verified. The verification covered every
-// unpruned record with a sequence number less than the `below` field.
+// readMark records that an archive was read back and verified. The verification covered all audit
+// records that the nodes still hold and whose sequence numbers are less than the `below` field.
 type readMark struct {
 	changed uint64 // value of Sink.Changed when the archive was verified
 	below   uint64
 	at      time.Time
 }
 
-// CheckLock returns an error if s is an archive whose object locks would expire before the nodes
-// prune the same records. The `keep` argument is how long the nodes retain records, in
-// milliseconds; 0 means forever.
+// CheckLock checks that the write-once locks on an archive's objects last longer than the nodes
+// keep the same audit records. It returns an error if s is an archive and its locks are too short.
+// The `keep` argument is how long the nodes keep records, in milliseconds; 0 means forever.
 func CheckLock(s fsm.Sink, keep int64) error {
 	if s.Archive && s.LockFor <= keep {
 		return fmt.Errorf("the locks of the archive %s would expire before the nodes drop its records: its --lock-for has to be longer than the retention", s.Name)
@@ -43,9 +43,10 @@ func CheckLock(s fsm.Sink, keep int64) error {
 	return nil
 }
 
-// prune deletes audit records from the nodes once they are past the retention period, one archive
-// object at a time. It verifies each object right before deleting its records, so it never relies
-// on a check by an earlier leader. An error becomes the sink's status and raises its alert.
+// prune deletes audit records from the nodes once they are past the retention period. It handles
+// the records of one archive object at a time. It verifies the object right before deleting those
+// records, so it never relies on a check by an earlier leader. If prune fails, the error is shown
+// in the sink's status and raises an alert.
 func (a *archiver) prune(ctx context.Context) (err error) {
 	defer func() {
 		if err != nil {
@@ -151,9 +152,9 @@ func (a *archiver) wasReadBack(s fsm.Sink, below uint64) bool {
 	return m.changed == s.Changed && m.below >= below && a.term.Now().Sub(m.at).Abs() < readBackValidity
 }
 
-// checkAllSigned returns an error unless every member has signed a checkpoint of at least this
-// size. Records after a member's last signed checkpoint must not be pruned, because the member
-// needs their hashes to verify the next checkpoint.
+// checkAllSigned checks that every member has signed an audit log checkpoint that covers at least
+// `size` records. Records after a member's last signed checkpoint must not be pruned, because the
+// member needs their hashes to verify the next checkpoint.
 func checkAllSigned(store *fsm.Store, size uint64) error {
 	latest, _ := store.LatestCheckpoint()
 	missing := slices.Clone(store.SignersAt(latest.Size))

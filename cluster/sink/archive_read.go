@@ -17,8 +17,8 @@ import (
 )
 
 const (
-	// proofLeaves is the number of pruned records that one stored Merkle subtree hash covers (see
-	// fsm.Store.AuditHashes).
+	// proofLeaves is the number of audit records per Merkle subtree. After records are pruned, the
+	// nodes keep only one hash for each such subtree (see fsm.Store.AuditHashes).
 	proofLeaves   = 256
 	maxExportLine = 4 << 20 // bytes
 )
@@ -88,8 +88,8 @@ func (a *archiver) prove(ctx context.Context, seq, size uint64) ([]byte, tlog.Re
 	return leaves[seq-from], path, err
 }
 
-// leaves reads the records [from, to) without verifying them. If several objects contain a record,
-// it uses the first readable one.
+// leaves reads the audit records with sequence numbers in [from, to) from the archive, without
+// verifying them. If several archive objects contain a record, it uses the first readable object.
 func (a *archiver) leaves(ctx context.Context, from, to uint64) (all [][]byte, err error) {
 	for from < to {
 		var part [][]byte

@@ -90,7 +90,8 @@ func TestReceiversCatchUp(t *testing.T) {
 	}
 }
 
-// putSink activates a sink for the receiver. The sink is named after its kind.
+// putSink creates and activates a sink that sends to the receiver. The sink's name is the same as
+// its kind.
 func (r liveReceiver) putSink(t *testing.T, c *clustertest.Cluster) {
 	t.Helper()
 	keys, err := c.Leader().Keyring()

@@ -16,9 +16,9 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// enactIfDue applies a confirmed change to a sink or to the audit retention, once the change's
-// waiting period has passed. The new setting gets its MAC only then, so that an attacker who edits
-// the disk cannot activate the setting early.
+// enactIfDue applies a confirmed change to a sink or to the audit retention period, once the
+// change's mandatory delay has passed. The MAC of the new setting is computed only at that point.
+// An attacker who edits the disk therefore cannot activate the setting early.
 func enactIfDue(ctx context.Context, t *cluster.Term, c fsm.SinkChange) error {
 	if !c.Confirmed() || t.Store().Time() < c.Confirmation.Due {
 		return nil
@@ -87,9 +87,9 @@ func DescribeSink(s fsm.Sink) string {
 	return b.String()
 }
 
-// credentialBind returns the AEAD associated data that binds a credential to its sink. Audit
-// records are encrypted with the same key, but their associated data has three fields instead of
-// two. A credential therefore cannot be decrypted as if it were an audit record.
+// credentialBind returns the AEAD associated data that binds a credential to its sink. Credentials
+// and audit records are encrypted with the same key, but a credential cannot be decrypted as an
+// audit record: this associated data has two fields, and that of an audit record has three.
 func credentialBind(s fsm.Sink) []byte {
 	return aad.AppendBytes(aad.AppendString(nil, "hizo/sink/credential/v1/"+s.Name), s.ID[:])
 }
@@ -104,7 +104,7 @@ func SealCredential(keys *keyring.Keyring, generation uint32, s fsm.Sink, creden
 }
 
 // OpenCredential verifies a sink's MAC, commits an audit record, and then decrypts the sink's
-// credential. The caller wipes it.
+// credential. The caller must wipe the returned credential.
 func OpenCredential(ctx context.Context, t *cluster.Term, s fsm.Sink) (none secret.Bytes, err error) {
 	if err := t.VerifyMAC(s, s.MAC); err != nil || len(s.Credential) == 0 {
 		return none, err

@@ -28,8 +28,8 @@ func encodeBulk(_ Batch, lines []Line) (body []byte, _ error) {
 	return body, nil
 }
 
-// checkBulk checks the status of each document, because the request returns 200 even if all of them
-// failed.
+// checkBulk checks the status of each document in a bulk response. The HTTP status is not enough,
+// because Elasticsearch returns 200 even if every document failed.
 func checkBulk(_ context.Context, a httpsResponse, lines []Line) error {
 	if err := statusError(a.status); err != nil {
 		return err

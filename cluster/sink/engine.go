@@ -72,7 +72,8 @@ type Engine struct {
 
 // Status is the leader's in-memory status of a sink.
 type Status struct {
-	// how far delivery has progressed; a few seconds ahead of the cursor in the replicated state
+	// Cursor is the sink's current position in the audit log. It is a few seconds ahead of the
+	// position saved in the replicated state.
 	Cursor       fsm.SinkCursor
 	Error        string // error of the last delivery attempt; empty if it succeeded
 	FailingSince int64  // cluster time at which the current run of failures began, Unix milliseconds
@@ -104,7 +105,7 @@ func (e *Engine) Statuses() map[string]Status {
 	return out
 }
 
-// Failing counts the sinks whose last attempt on this node has failed.
+// Failing returns the number of sinks whose most recent delivery from this node failed.
 func (e *Engine) Failing() (n int) {
 	for _, s := range e.Statuses() {
 		if s.Error != "" {
@@ -180,8 +181,8 @@ func redactError(err error, credential secret.Bytes) error {
 	return errors.New(strings.ToValidUTF8(text[:min(len(text), maxError)], ""))
 }
 
-// RunLeaderTask applies pending changes to sinks and to the retention when they are due. It also
-// keeps one worker running for each sink while the node is unsealed.
+// RunLeaderTask applies pending changes to sinks and to the audit retention period when they are
+// due. While the node is unsealed, it also runs one worker goroutine per sink.
 func (e *Engine) RunLeaderTask(ctx context.Context, _ *cluster.Node, t *cluster.Term) {
 	store, running, forged := t.Store(), make(map[string]*worker), make(map[string]bool)
 	for ctx.Err() == nil {
@@ -261,8 +262,8 @@ func (e *Engine) start(ctx context.Context, t *cluster.Term, s fsm.Sink) *worker
 	return w
 }
 
-// Lag returns the age, in cluster time, of the oldest record at or after the given sequence number.
-// It is 0 if there is no such record.
+// Lag returns the age, in cluster time, of the oldest audit record whose sequence number is at
+// least `next`. It returns 0 if there is no such record.
 func Lag(store *fsm.Store, next uint64) time.Duration {
 	next = max(next, store.AuditFirst())
 	for r, err := range store.AuditRecords(next, min(next+1, store.AuditSize())) {

@@ -52,8 +52,9 @@ func NewFile(s Settings) (Sender, error) {
 	}, nil
 }
 
-// destination names the files or objects of a sink for package stall. A sink that is moved to
-// another directory gets another name, so it does not wait for calls that hang in the old one.
+// destination returns the key under which package stall tracks the sink's hung I/O calls. The key
+// includes the sink's directory. So after a sink is moved to another directory, it does not wait
+// for calls that hang in the old directory.
 func destination(s fsm.Sink) string {
 	if dir := s.Options.Map()["directory"]; dir != "" {
 		return fmt.Sprintf("sink %s in %s", s.Name, filepath.Clean(dir))
@@ -61,8 +62,8 @@ func destination(s fsm.Sink) string {
 	return "sink " + s.Name
 }
 
-// onlyOptions returns the sink's options, or an error if the sink has an option that the `known`
-// argument does not list.
+// onlyOptions returns the sink's options. It returns an error if any option is not listed in
+// `known`.
 func onlyOptions(s Settings, known ...string) (map[string]string, error) {
 	options := s.Sink.Options.Map()
 	for _, name := range slices.Sorted(maps.Keys(options)) {
@@ -84,7 +85,7 @@ type rotatedFile struct {
 	destination string // see the function of that name
 }
 
-// Send returns nil when the lines are on the disk.
+// Send writes the batch's lines to the file. It returns nil once they are on disk.
 func (r *rotatedFile) Send(ctx context.Context, b Batch) error {
 	_, err := stall.Run(ctx, r.destination, func(context.Context) (any, error) { return nil, r.write(b) })
 	return err
@@ -101,8 +102,8 @@ func (r *rotatedFile) write(b Batch) error {
 		text = append(append(text, line.Text...), '\n')
 	}
 	name := r.name
-	// Write test records to a separate file, so that they cannot cause real records to be rotated
-	// away.
+	// Write test records to a separate file. In the main file, they could trigger a file rotation
+	// that deletes real records.
 	if b.Test {
 		name = "hizo-audit.test.jsonl"
 	}
@@ -141,8 +142,9 @@ func appendLines(root *os.Root, name string, text []byte) error {
 	return errors.Join(err, f.Sync(), f.Close())
 }
 
-// rotate renames NAME to NAME.1, NAME.1 to NAME.2, and so on. It stops at the first unused number,
-// so repeating an interrupted rotation loses no file.
+// rotate renames NAME to NAME.1, NAME.1 to NAME.2, and so on. It renames only the files before the
+// first unused number. An interrupted rotation leaves such an unused number, so repeating the
+// rotation loses no file.
 func rotate(root *os.Root, name string, keep int) error {
 	names := []string{name}
 	for i := 1; i <= keep; i++ {

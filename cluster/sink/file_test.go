@@ -11,8 +11,9 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// A system call on a hard NFS mount blocks until the server is back (nfs(5)). Meanwhile the sink
-// reports an error, starts no second write there, and works at once in another directory.
+// A system call on a hard NFS mount blocks until the server is back (nfs(5)). While a write hangs,
+// the sink must report an error and must not start a second write in that directory. If the sink is
+// moved to another directory, it must work immediately.
 func TestHungDirectory(t *testing.T) {
 	hung, other := t.TempDir(), t.TempDir()
 	for _, archive := range []bool{false, true} {
@@ -30,7 +31,7 @@ func TestHungDirectory(t *testing.T) {
 				return e.SendTest(t.Context(), fsm.Cluster{}, in(dir), Settings{}.Credential, fsm.AuditRecord{})
 			}
 			back := make(chan struct{})
-			// This call stands for the write of a worker that is then stopped.
+			// Simulate a worker that is stopped while its write hangs.
 			ctx, stop := context.WithCancel(t.Context())
 			if _, err := stall.Run(ctx, destination(in(hung)), func(context.Context) (any, error) {
 				stop()

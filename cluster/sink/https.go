@@ -16,7 +16,7 @@ import (
 )
 
 // maxBodyBytes is the maximum body size of requests and responses. The limit is low because Loki
-// always rejects much larger requests, with status 429.
+// rejects much larger requests with status 429, however often they are retried.
 const maxBodyBytes = 1 << 20
 
 // httpsProtocol describes how one kind of receiver accepts batches by POST.
@@ -37,8 +37,9 @@ type httpsSender struct {
 	*endpoint
 	protocol httpsProtocol
 	header   http.Header
-	// keyHeader or keyParameter names where the token goes, according to the option auth. If both
-	// are empty, it goes into the Authorization header.
+	// keyHeader and keyParameter name the HTTP header or the query parameter that carries the
+	// token, as set by the "auth" option. If both are empty, the token is sent in the Authorization
+	// header.
 	keyHeader, keyParameter string
 
 	transport *outbound.Transport
@@ -84,7 +85,7 @@ func (h *httpsSender) configure(s Settings, protocol httpsProtocol) (err error) 
 	return nil
 }
 
-// parseAuth reads the option auth, which is header:NAME or query:NAME.
+// parseAuth parses the "auth" option, whose value has the form header:NAME or query:NAME.
 func (h *httpsSender) parseAuth() error {
 	auth, ok := h.options["auth"]
 	switch place, name, _ := strings.Cut(auth, ":"); {

@@ -30,9 +30,9 @@ type endpoint struct {
 	dial    outbound.DialFunc
 }
 
-// newEndpoint parses the sink options "url", "ca" and "cert". It rejects other options unless the
-// `more` argument lists them. The sink's credential holds a token, the PEM private key of the
-// client certificate, or both (key first).
+// newEndpoint parses the sink options "url", "ca" and "cert". The `more` argument lists additional
+// allowed options; any other option is an error. The sink's credential holds a token, the PEM
+// private key of the client certificate, or both (key first).
 func newEndpoint(s Settings, scheme string, more ...string) (*endpoint, error) {
 	e := &endpoint{options: s.Sink.Options.Map(), dial: s.Dial}
 	known := append([]string{"url", "ca", "cert"}, more...)

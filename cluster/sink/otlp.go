@@ -12,7 +12,8 @@ import (
 )
 
 // NewOTLP returns a sender of OpenTelemetry logs over HTTPS. Its options are url, ca, cert and
-// user. It sends protobuf, because the collector returns 200 for JSON that it does not understand.
+// user. It sends protobuf rather than JSON, because the collector returns 200 even for JSON that it
+// does not understand.
 func NewOTLP(s Settings) (Sender, error) {
 	return newHTTPSSender(s, httpsProtocol{
 		path: "/v1/logs", contentType: "application/x-protobuf", scheme: "Bearer", encode: encodeOTLP, check: checkOTLP,

@@ -6,7 +6,8 @@ import (
 	"time"
 )
 
-// On any link that carries one record in time, batches settle at a size that arrives.
+// If a link is fast enough to deliver one record before the timeout, the batch size must converge
+// to a size that does not time out.
 func TestPaceAdaptsToTheLink(t *testing.T) {
 	var p pace
 	for _, perRecord := range []time.Duration{30 * time.Millisecond, time.Second, 9 * time.Second, time.Millisecond} {

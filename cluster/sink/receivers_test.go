@@ -110,7 +110,7 @@ func openSender(t *testing.T, s sink.Settings) sink.Sender {
 	return sender
 }
 
-// verdict names the engine's reaction to an error from Send.
+// verdict returns a label for how the engine would react to the given result of Send.
 func verdict(err error) string {
 	switch {
 	case err == nil:
@@ -179,8 +179,9 @@ func TestConformance(t *testing.T) {
 				}
 			}
 
-			// An outage must not be reported as ErrRejected. Only the syslog sender returns
-			// ErrLost, and only once. After the outage, the receiver may get duplicates.
+			// During an outage, Send must return a retryable error, not ErrRejected. Only the
+			// syslog sender returns ErrLost, and only for the first failure. After the outage, the
+			// receiver may get duplicates.
 			expectSend(t, sender, sampleBatch(1), map[bool]string{true: "lost", false: "again"}[kind == "syslog"])
 			expectSend(t, sender, sampleBatch(1), "again")
 			r.Start(t)

@@ -40,8 +40,8 @@ func (s relpSender) Send(ctx context.Context, b Batch) error {
 	return s.withConnection(ctx, outbound.OtherTLS, func(conn *tls.Conn) error {
 		session := relpSession{conn: conn, in: bufio.NewReader(conn)}
 		if err := session.call("open", []byte(relpOffer)); err != nil {
-			// Do not wrap err. If it is ErrRejected, the engine would conclude that the receiver
-			// rejects a record, not the session.
+			// Do not wrap err, which may be ErrRejected. To the engine, ErrRejected means that the
+			// receiver rejected a record, but here it rejected the session.
 			return fmt.Errorf("open a RELP session: %s", err.Error())
 		}
 		for window := range slices.Chunk(b.Lines(), relpWindow) {
@@ -53,8 +53,8 @@ func (s relpSender) Send(ctx context.Context, b Batch) error {
 				return err
 			}
 		}
-		// The receiver has acknowledged all records, so errors no longer matter. Close the session
-		// cleanly only to keep errors out of the receiver's log.
+		// The receiver has acknowledged all records, so errors can be ignored from here on. The
+		// session is closed cleanly only so that the receiver does not log an error.
 		_ = session.call("close", nil)
 		_ = conn.CloseWrite()
 		return nil

@@ -26,8 +26,8 @@ func authorityOf(s *httptest.Server) string {
 	return string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: s.Certificate().Raw}))
 }
 
-// withFakeReceiver runs test with a sender whose connections are handled by serve. options
-// alternates names and values.
+// withFakeReceiver calls test with a sender whose connections are handled by serve. The options are
+// given as name, value pairs.
 func withFakeReceiver(
 	t *testing.T, kind string, serve func(*testing.T, net.Conn), test func(*testing.T, sink.Sender), options ...string,
 ) {
@@ -147,8 +147,9 @@ func TestUnresponsiveReceiverTimesOut(t *testing.T) {
 	}
 }
 
-// A tunnel does not pass on a reset (RFC 9110, section 9.3.6: the proxy closes the other side).
-// Syslog would take that close for an acknowledgment. RELP has its own acknowledgments.
+// The syslog sender must not use a proxy. A proxy turns the receiver's TCP reset into a clean close
+// (RFC 9110, section 9.3.6), and the sender treats a clean close as an acknowledgment. RELP may use
+// a proxy, because it has explicit acknowledgments.
 func TestSyslogUsesNoProxy(t *testing.T) {
 	for kind, want := range map[string]outbound.Route{"syslog": outbound.Direct, "relp": outbound.OtherTLS} {
 		settings, got := networkSettings(kind, "", map[string]string{"url": "tls://example.com"}), outbound.Public

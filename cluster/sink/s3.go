@@ -66,8 +66,8 @@ func NewS3(s Settings) (Sender, error) {
 		return nil, errors.New(`option prefix can't contain ".."`)
 	}
 	// An archive may hold the only copy of an audit record, so its bucket must also be listed in
-	// the node's configuration. Approval through the API is not enough, because one privileged user
-	// could create a second account and give both approvals.
+	// the node's configuration. The API requires two users to approve a sink, but that is not
+	// enough: one privileged user could create a second account and give both approvals.
 	if bucketURL := "https://" + u.Host + "/" + b.name; s.Sink.Archive && s.ArchiveAllowed != nil &&
 		!s.ArchiveAllowed(bucketURL) {
 		return nil, fmt.Errorf("this bucket is not allowed as an archive: add %s to audit.archive_buckets in the configuration of all nodes", bucketURL)
@@ -150,8 +150,9 @@ func (b *bucket) putLocked(
 	return info.VersionID, b.describeError("put "+name, err)
 }
 
-// open reads an object by its version ID. An object lock protects only that version, and anyone
-// with write access could store a newer version under the same name.
+// open reads the specific version of the object that o.Version names. The latest version cannot be
+// trusted: an object lock protects only one version, and anyone with write access could store a
+// newer version under the same name.
 func (b *bucket) open(ctx context.Context, o fsm.ArchiveObject) (io.ReadCloser, error) {
 	r, _, _, err := b.client.GetObject(ctx, b.name, b.prefix+o.Name, minio.GetObjectOptions{VersionID: o.Version})
 	return r, b.describeError("get the object", err)
@@ -162,8 +163,8 @@ func (b *bucket) checkDurable(ctx context.Context, o fsm.ArchiveObject) error {
 	return err
 }
 
-// lockedUntil returns when the object's lock expires. It returns an error unless the object has an
-// unexpired lock in compliance mode.
+// lockedUntil returns when the object's lock expires. It returns an error if the object has no
+// lock, if the lock has expired, or if the lock is not in compliance mode.
 func (b *bucket) lockedUntil(ctx context.Context, o fsm.ArchiveObject) (time.Time, error) {
 	if o.Version == "" || o.Version == "null" {
 		return time.Time{}, errors.New("the store gave the object no version id")
@@ -188,9 +189,10 @@ type objectLock struct {
 	Code            string // S3 error code, set only in an error response
 }
 
-// retention reads an object's lock. It builds the GetObjectRetention request by hand, because the
-// S3 library cannot parse the response of the versitygw server. HeadObject would not work either:
-// versitygw omits the lock once the object has a newer version.
+// retention reads an object's lock with S3's GetObjectRetention call. It builds the request by
+// hand, because the S3 library cannot parse the response of versitygw, an S3-compatible server.
+// HeadObject is no alternative, because versitygw omits the lock from that response once the object
+// has a newer version.
 func (b *bucket) retention(ctx context.Context, o fsm.ArchiveObject) (lock objectLock, err error) {
 	signed, err := b.client.Presign(ctx, http.MethodGet, b.name, b.prefix+o.Name, selfTestLock,
 		url.Values{"retention": {""}, "versionId": {o.Version}})
@@ -286,8 +288,8 @@ func (b *bucket) putTestObject(ctx context.Context, lockFor time.Duration) (o fs
 	return o, err
 }
 
-// expectDenied returns nil if the error of an S3 operation shows that the store denied it.
-// Depending on the store, a denial has status 400 or 403.
+// expectDenied checks that the store denied an S3 operation. The `response` argument is the
+// operation's error. Depending on the store, a denial has status 400 or 403.
 func (b *bucket) expectDenied(what string, response error) error {
 	switch status := minio.ToErrorResponse(response).StatusCode; {
 	case response == nil:

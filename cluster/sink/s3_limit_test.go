@@ -14,7 +14,9 @@ import (
 	"github.com/hizo/hizo/transport/outbound"
 )
 
-// An Auditor alone chooses the server of a sink test, and the S3 library decodes its responses.
+// The size of S3 responses must be limited, because the server may be hostile. A single user with
+// the Auditor role can test a sink against any server, and the S3 library decodes that server's
+// responses.
 func TestS3ResponsesAreBounded(t *testing.T) {
 	server := httptest.NewTLSServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		_, _ = w.Write(bytes.Repeat([]byte(" "), 1<<20))

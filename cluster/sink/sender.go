@@ -48,8 +48,8 @@ type Settings struct {
 // errors.
 type Sender interface {
 	// Send returns nil once the receiver has accepted the whole batch. ctx has a deadline. Errors
-	// are shown to users, so they must not contain the credential. After an error the engine
-	// resends the batch, unless the error wraps ErrRejected.
+	// are shown to users, so they must not contain the credential. The engine resends the batch
+	// after any error except ErrRejected.
 	Send(ctx context.Context, b Batch) error
 	Close() error
 }
@@ -57,12 +57,12 @@ type Sender interface {
 // Shipper is a Sender that reads the audit log itself, instead of being given batches. Its Send
 // method is called only when a user tests the sink.
 type Shipper interface {
-	// Ship stores records starting at the sequence number `from`, and returns the sequence number
-	// of the first record that it has not stored. If nothing is due yet, it returns `from`. After a
-	// failover, Ship may be asked to store records that are already stored.
+	// Ship stores audit records starting at the sequence number `from`, and returns the sequence
+	// number of the first record that it has not stored. If it is too early to store anything, it
+	// returns `from`. After a failover, Ship may be asked to store records that are already stored.
 	//
-	// The `until` argument is 0, or the end of a range to resend. For a resend, Ship does not wait
-	// for more records, and may store records past the range.
+	// The `until` argument is normally 0. For a resend, it is the end of the range to resend. Ship
+	// then stores the records without waiting for more, and may also store records past `until`.
 	Ship(ctx context.Context, from, until uint64) (next uint64, err error)
 }
 
@@ -81,8 +81,8 @@ type Batch struct {
 // Record is an audit record for a receiver.
 type Record struct {
 	fsm.AuditRecord
-	// Part holds the record's address, reason and claims, decrypted. It is empty unless
-	// Sink.Private is set.
+	// Part holds the decrypted confidential fields of the record: the client's address, reason and
+	// claims. It is filled only if Sink.Private is set.
 	Part envelope.PrivatePart
 }
 

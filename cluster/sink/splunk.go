@@ -14,17 +14,18 @@ import (
 
 const (
 	hecAckTimeout = 2 * time.Minute // an unacknowledged batch is resent after this long
-	// hecRejectedAfter is how long a batch is retried after HTTP status 500 before it counts as
-	// rejected. Splunk returns 500 both for a temporarily full queue and for data that it will
-	// never accept.
+	// hecRejectedAfter is how long a batch that gets HTTP status 500 is retried before it is
+	// treated as rejected. The status alone is ambiguous: Splunk returns 500 both for a temporarily
+	// full queue and for data that it will never accept.
 	hecRejectedAfter = 5 * time.Minute
 	hecPath          = "/services/collector"
 )
 
 type splunkSender struct {
 	httpsSender
-	// failing maps Line.ID to the time when the line first got HTTP status 500. Tracking lines
-	// rather than batches keeps the wait from restarting when a batch is split.
+	// failing maps Line.ID to the time when the line first got HTTP status 500. The time is tracked
+	// per line, not per batch, so that splitting a batch does not restart the hecRejectedAfter
+	// period.
 	failing map[string]time.Time
 }
 
@@ -81,8 +82,8 @@ func (h *splunkSender) check(ctx context.Context, a httpsResponse, lines []Line)
 	return h.awaitAck(ctx, *response.AckID)
 }
 
-// failsForLong notes that the lines got HTTP status 500. It reports whether the first of them has
-// been failing for at least hecRejectedAfter.
+// failsForLong records that the lines got HTTP status 500. It reports whether lines[0] has been
+// failing for at least hecRejectedAfter.
 func (h *splunkSender) failsForLong(lines []Line) bool {
 	if len(h.failing) > 10_000 { // bound the map: entries for skipped records and heartbeats are not deleted elsewhere
 		clear(h.failing)

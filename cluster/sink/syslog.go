@@ -14,18 +14,21 @@ import (
 	"github.com/hizo/hizo/transport/outbound"
 )
 
-// A clean close by rsyslog is ambiguous: it can acknowledge a batch, or reject the client after the
-// TLS handshake. To detect a rejection, the sender waits for syslogAdmitWait before writing, and
-// checks that the connection is still open. A successful check is valid for syslogAdmitFor.
+// rsyslog closes a connection cleanly in two cases: after it has received a batch, and when it
+// rejects the client after the TLS handshake. To tell them apart, the sender waits for
+// syslogAdmitWait before it writes, and checks that the connection is still open. After a
+// successful check, it skips the wait for the next syslogAdmitFor.
 const (
 	syslogAdmitWait = 500 * time.Millisecond
-	// syslogAdmitFor must be under one minute. When a rejection is detected, only the records of
-	// the last minute are resent (see ErrLost).
+	// syslogAdmitFor is how long the sender assumes that the receiver still accepts this client. It
+	// must be under one minute, because when a rejection is detected, only the records of the last
+	// minute are resent (see ErrLost).
 	syslogAdmitFor = 30 * time.Second
 )
 
-// syslogSender uses one connection per batch, because a clean close is the only acknowledgment that
-// syslog has. It never uses a proxy, which would turn the receiver's reset into a clean close.
+// syslogSender sends batches to a syslog receiver. It uses one connection per batch, because the
+// receiver's clean close of the connection is the only acknowledgment in syslog. It never uses a
+// proxy, because a proxy would turn the receiver's TCP reset into a clean close.
 type syslogSender struct {
 	*endpoint
 	failing  bool      // ErrLost has already been returned for the current outage

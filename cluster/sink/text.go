@@ -57,8 +57,8 @@ type recordLine struct {
 	Address   string   `json:"client_address,omitempty"`
 	Reason    string   `json:"reason,omitempty"`
 	Request   string   `json:"request_id,omitempty"`
-	// Claims is a list of NAME=VALUE strings. A JSON object would let clients create arbitrary
-	// fields in the receiver's search index, because clients choose the names.
+	// Claims is a list of NAME=VALUE strings. It is not a JSON object, because clients choose the
+	// names, and could then create arbitrary fields in the receiver's search index.
 	Claims []string `json:"claims,omitempty"`
 	Hash   string   `json:"hash"`
 	Cut    []string `json:"cut,omitempty"` // names of the fields that were shortened
@@ -123,8 +123,9 @@ func (r Record) line(cluster string, hash [32]byte) Line {
 	return Line{Text: text, Time: at, ID: id}
 }
 
-// halveLongest shortens an oversized line by halving its longest field. The other fields stay
-// intact, so that a client cannot push its own name out of the line by sending a very long reason.
+// halveLongest shortens an oversized line by halving its longest field. It leaves the other fields
+// intact. A client that sends a very long reason therefore cannot get its own name truncated from
+// the line.
 func (l *recordLine) halveLongest() {
 	type field struct {
 		name  string

@@ -20,14 +20,16 @@ const (
 	batchRecords = 500
 	batchSize    = 256 << 10 // maximum size of a batch, in bytes of the records' text fields before encoding
 	sendTimeout  = 3 * time.Minute
-	// growAfter is how long after a timeout batches grow again, even if they are still slow.
+	// growAfter is the time after a timeout at which the batch size starts to increase again, even
+	// if sending is still slow.
 	growAfter    = 10 * time.Minute
 	gapsInRecord = 100 // maximum number of skipped ranges that one sink.skip audit record lists
 )
 
 // Intervals of a worker, in seconds (units of Config.Second).
 const (
-	// minimum time between saves of the cursor; limits each sink to 12 Raft log entries a minute
+	// saveEvery is the minimum time, in seconds, between two saves of the sink's cursor. It limits
+	// each sink to 12 Raft log entries per minute.
 	saveEvery      = 5
 	heartbeatEvery = 60
 	maxBackoff     = 60
@@ -56,8 +58,8 @@ type worker struct {
 	pace    pace
 }
 
-// pace adapts the size of batches to a slow link. A batch that times out is sent again from its
-// beginning, so at a fixed size it might never arrive.
+// pace adapts the batch size to the speed of the network link. A batch that times out is resent in
+// full, so on a slow link a batch of fixed size might never be delivered.
 type pace struct {
 	records  int       // maximum records in a batch; 0 means no limit besides batchRecords
 	timedOut time.Time // when the last batch timed out
@@ -65,7 +67,8 @@ type pace struct {
 
 func (p *pace) limit() int { return cmp.Or(p.records, batchRecords) }
 
-// observe takes the outcome of sending a batch of n records.
+// observe adjusts the batch size based on how long a batch of n records took to send, and on
+// whether it failed.
 func (p *pace) observe(n int, took time.Duration, err error) {
 	switch {
 	case err != nil && took >= networkTimeout:
@@ -138,8 +141,8 @@ func (w *worker) step(ctx context.Context) (more bool, err error) {
 		w.recent = slices.DeleteFunc(w.recent, func(s sentFrom) bool { return w.hasElapsed(s.at, rewindBy) })
 		w.recent = append(w.recent, sentFrom{before, time.Now()})
 	}
-	// Send no heartbeat during a backlog. Loki would reject records that are much older than the
-	// heartbeat.
+	// Send a heartbeat only if no records are waiting. After a heartbeat, Loki would reject waiting
+	// records that are much older than the heartbeat.
 	if _, ships := w.sender.(Shipper); err == nil && !ships && !more && w.hasElapsed(w.heartbeatAt, heartbeatEvery) {
 		if err = w.heartbeat(ctx); errors.Is(err, errNoCheckpoint) {
 			err = nil
@@ -148,9 +151,9 @@ func (w *worker) step(ctx context.Context) (more bool, err error) {
 	return more, err
 }
 
-// seedRewindWindow treats the audit records of the last minute as sent by this worker, because the
-// previous leader may have sent them. If the receiver then reports a loss (ErrLost), those records
-// are resent too.
+// seedRewindWindow adds the audit records of the last minute to w.recent, the list of recently sent
+// batches. The previous leader may have sent those records. If the receiver reports a loss
+// (ErrLost), this worker must resend them too.
 func (w *worker) seedRewindWindow() {
 	store := w.term.Store()
 	spans, err := store.AuditSpans(store.Time()-(rewindBy*w.engine.cfg.Second).Milliseconds(), 0)
@@ -199,9 +202,9 @@ func (w *worker) advance(ctx context.Context, next *uint64, until uint64) (more 
 	}
 	shipper, ships := w.sender.(Shipper)
 	if first = min(first, end); *next < first {
-		// Some records were pruned before this sink sent them, so report them as skipped. There are
-		// two exceptions: a new sink (*next == 0) never needed the records, and an archive stored
-		// them before they were pruned.
+		// Some records were pruned before this sink sent them, so report them as skipped. That does
+		// not apply to a new sink (*next == 0), which never needed those records. It also does not
+		// apply to an archive, which stored them before they were pruned.
 		if *next > 0 && !w.sink.Archive {
 			w.skip(*next, first)
 		}
@@ -291,8 +294,9 @@ func (w *worker) deliver(ctx context.Context, records []Record, next *uint64) er
 					redactError(err, w.credential))
 			}
 			if records[0].Action == ActionSkip {
-				// Count the skipped record, but do not report the skip in the audit log. That
-				// report could be rejected and skipped in turn, causing an endless loop.
+				// Count the skipped record, but do not write an audit record about the skip. The
+				// receiver could reject that new audit record too, which would cause an endless
+				// loop.
 				w.cursor.Skipped++
 			} else if skippedTo <= *next { // report a record once, even if several of its parts are rejected
 				skippedTo = *next + 1
@@ -366,7 +370,8 @@ func (w *worker) saveCursor(ctx context.Context) error {
 	switch {
 	case err == nil:
 		w.saved, w.savedAt = w.cursor, time.Now()
-	// a conflict means that a user requested a resend; the next call of step loads that request
+	// A conflict is not an error. It means that a user requested a resend, and the next call to
+	// w.step loads that request.
 	case result.Code != fsm.CodeConflict:
 		return fmt.Errorf("save the cursor: %w", err)
 	}

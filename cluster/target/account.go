@@ -33,8 +33,8 @@ func Endpoints(kind string, config map[string]string) (list []Endpoint) {
 			} else if host, port, err := net.SplitHostPort(e.host); err == nil {
 				e = Endpoint{host, port}
 			}
-			// one Redis Sentinel can monitor several deployments, so add the master's name to tell
-			// them apart
+			// One Redis Sentinel can monitor several deployments. Append the master's name to the
+			// port, so that different deployments get different endpoints.
 			if option == "sentinels" {
 				e.port += "/" + config["master"]
 			}
@@ -73,9 +73,9 @@ func intersect(a, b []string) bool {
 	return slices.ContainsFunc(a, func(s string) bool { return s != "" && slices.Contains(b, s) })
 }
 
-// Changes reports whether this rotation attempt would change the password of the given
-// administrator account, which is on the same server. The `admin` argument holds the account's
-// credentials. If the account has its own rotation, `config` holds that rotation's options.
+// Changes reports whether this rotation would change the password of an administrator account on
+// the same server. The `admin` argument holds that account's credentials. If the administrator
+// account is itself rotated, `config` holds the options of its rotation.
 func (a Attempt) Changes(admin Value, config map[string]string) bool {
 	if holds(a.Old, admin) {
 		return true
@@ -92,7 +92,8 @@ func accountNames(v Value, config map[string]string) []string {
 	return append(strings.Split(config["roles"]+","+config["users"]+","+config["accounts"], ","), present)
 }
 
-// holds reports whether `part` is a non-empty subset of v, comparing both field names and values.
+// holds reports whether `part` is non-empty and v contains every field of `part` with the same
+// value.
 func holds(v, part Value) bool {
 	for name, b := range part {
 		if subtle.ConstantTimeCompare(v[name].Reveal(), b.Reveal()) != 1 {

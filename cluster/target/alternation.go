@@ -5,13 +5,13 @@ import (
 	"slices"
 )
 
-// PasswordServer is a server that stores one password per account, and cannot make a change
-// conditional on the current state.
+// PasswordServer is a server that stores one password per account. It has no conditional update
+// (compare-and-swap) for passwords.
 type PasswordServer interface {
 	// VerifyLogin returns nil if the server accepts the credentials in v, and ErrRejected if they
 	// are wrong. Any other error is inconclusive.
 	VerifyLogin(ctx context.Context, v Value) error
-	// Grant sets the password in v for the account in v.
+	// Grant sets the password of the account that v names to the password in v.
 	Grant(ctx context.Context, v Value) error
 	// Revoke invalidates the password of the account in v.
 	Revoke(ctx context.Context, v Value) error
@@ -25,9 +25,9 @@ type Alternation struct {
 	Server PasswordServer
 }
 
-// CheckNotAdmin returns an error if the rotation would revoke the password of the administrator
-// account that it logs in with. It returns nil if the secret being rotated is the administrator's
-// own.
+// CheckNotAdmin returns an error if the rotation would revoke the password of its own administrator
+// account. There is one exception: the rotation may do so if the secret being rotated is the one
+// that stores the administrator's credentials.
 func (t Alternation) CheckNotAdmin() error {
 	where := t.Attempt.Config[OptionAdmin]
 	if where == t.Attempt.Vault+"/"+t.Attempt.Path {
@@ -46,8 +46,8 @@ func (t Alternation) CheckNotAdmin() error {
 	return nil
 }
 
-// VerifyOld checks that the server accepts the secret's current value. It does nothing if there is
-// no current value, or if the attempt is a reset (`hizo rotation run --reset`).
+// VerifyOld checks that the server accepts the secret's current value. It skips the check if there
+// is no current value, or if the user ran `hizo rotation run --reset`.
 func (t Alternation) VerifyOld(ctx context.Context) error {
 	if t.Attempt.Old == nil || t.Attempt.Reset {
 		return nil
@@ -89,7 +89,7 @@ func (t Alternation) Retire(ctx context.Context) error {
 	return t.revoke(ctx, t.Attempt.Old)
 }
 
-// Fence rolls the attempt back: it revokes the new credentials if the server accepts them.
+// Fence rolls back the rotation. If the server accepts the new credentials, Fence revokes them.
 func (t Alternation) Fence(ctx context.Context) error {
 	if valid, err := t.IsValid(ctx, t.Attempt.New); !valid {
 		return err

@@ -59,7 +59,7 @@ func (f Fields) WithNewPassword(old Value, username string, length int) Value {
 }
 
 // PasswordCall holds the options and credentials for one step of a password rotation. Each target
-// that rotates passwords embeds it in its own per-step state.
+// that rotates passwords embeds PasswordCall in its own per-step state.
 type PasswordCall struct {
 	Step
 	Fields
@@ -72,7 +72,7 @@ type PasswordCall struct {
 	Old, New Login
 }
 
-// PasswordCall reads the options that all password targets have.
+// PasswordCall returns a PasswordCall filled with the options that all password targets share.
 func (o *Options) PasswordCall() PasswordCall {
 	return PasswordCall{Fields: o.Fields(), InitialUsername: o.Text("username", ""), Length: o.PasswordLength()}
 }
@@ -80,9 +80,9 @@ func (o *Options) PasswordCall() PasswordCall {
 // PasswordLength reads the "length" option, which must be from 16 to 128.
 func (o *Options) PasswordLength() int { return o.Number("length", PasswordLength, 16, 128) }
 
-// ReadMode reads the "mode" option. Its value is "alternating" or, by default, the mode named by
-// the `single` argument. In alternating mode, ReadMode also reads two account names from the option
-// named by the `name` argument.
+// ReadMode reads the "mode" option, which has two valid values: "alternating", and the default,
+// which is given by `single`. In alternating mode, ReadMode also reads the two account names.
+// `name` is the name of the option that lists them.
 func (c *PasswordCall) ReadMode(o *Options, single, name string) {
 	c.Accounts = o.List(name)
 	if o.Choice("mode", single, "alternating") != "alternating" {
@@ -99,8 +99,9 @@ func (c *PasswordCall) ReadMode(o *Options, single, name string) {
 	}
 }
 
-// Begin initializes the call. The `wrong` argument is the error from parsing the options, if any.
-// Begin returns that error, marked as permanent.
+// Begin initializes c for the rotation step `name` of a target of the given kind. The `wrong`
+// argument is the error from parsing the options, or nil. Begin returns that error, marked as
+// permanent.
 func (c *PasswordCall) Begin(kind, name string, a Attempt, wrong error) error {
 	c.Step, c.Attempt, c.Old, c.New = Step{kind, name}, a, c.LoginOf(a.Old), c.LoginOf(a.New)
 	if wrong != nil {
@@ -109,7 +110,7 @@ func (c *PasswordCall) Begin(kind, name string, a Attempt, wrong error) error {
 	return nil
 }
 
-// SessionName returns the name that identifies this attempt's connections at the server.
+// SessionName returns the name by which the server identifies the connections of this rotation.
 func (c *PasswordCall) SessionName() string { return "hizo/" + hex.EncodeToString(c.Attempt.ID[:]) }
 
 // NextValue generates new credentials: for the inactive account if two accounts alternate, and

@@ -16,29 +16,33 @@ type DryRunner interface {
 	DryRun(ctx context.Context, a Attempt) Report
 }
 
-// UsersDryRunner is a Users whose server can roll back the creation of a user.
+// UsersDryRunner is an optional interface for a Users implementation whose server can roll back the
+// creation of a user.
 type UsersDryRunner interface {
 	// DryRun creates and drops the user without committing anything. See DryRunUser for its errors.
 	DryRun(ctx context.Context, u User) error
 }
 
-// SessionHolder is a Users whose privilege to end a user's sessions can be checked only if the user
-// has one.
+// SessionHolder is an optional interface for a Users implementation. It lets a dry run open a
+// session as the test user. Some servers need an open session to show whether the administrator is
+// allowed to terminate the user's sessions.
 type SessionHolder interface {
-	// HoldSession logs in as the user, if the server allows that from this node. The returned
-	// function logs out, and waits until the session is gone. It returns an error if the session
-	// was still open.
+	// HoldSession opens a session as u, if the server allows logins from this node. The returned
+	// release function logs out and waits until the session is gone. The caller is expected to have
+	// dropped the user by then, so release returns an error if it finds the session still open.
 	HoldSession(ctx context.Context, u User) (release func(context.Context) error)
 }
 
-// DryRunUser checks that a user can be created and dropped. The user must not exist. If the server
-// has no transactions for accounts, the user exists for a moment, so its password must be random.
-// The error wraps ErrPermanent if the options or the administrator's privileges are at fault.
+// DryRunUser checks that the user u, which must not exist yet, can be created and dropped. On a
+// server that cannot roll back account changes, the user really exists for a moment, so its
+// password must be random. The error wraps ErrPermanent if the options are wrong or the
+// administrator lacks privileges.
 func DryRunUser(ctx context.Context, users Users, u User) error {
 	if d, ok := users.(UsersDryRunner); ok {
 		return d.DryRun(ctx, u)
 	}
-	// Drop first, so that no user is created that cannot be dropped.
+	// Check that Drop works before creating the user. Otherwise the dry run could leave behind a
+	// user that it cannot drop.
 	if err := users.Drop(ctx, u); err != nil {
 		return err
 	}
@@ -51,7 +55,8 @@ func DryRunUser(ctx context.Context, users Users, u User) error {
 	defer cancel()
 	dropped := cmp.Or(users.Drop(ctx, u), release(ctx))
 	if dropped != nil {
-		// Try again without the session and the custom statements, which may be what failed.
+		// Retry the drop. The first one may have failed because of the user's open session or the
+		// custom revocation statements, so this one has neither.
 		u.Config = maps.Clone(u.Config)
 		delete(u.Config, "revocation")
 		if users.Drop(ctx, u) != nil {
@@ -65,13 +70,13 @@ func DryRunUser(ctx context.Context, users Users, u User) error {
 type Report struct {
 	Findings []Finding
 	// Gap estimates how long logins would fail during a rotation. It is set only if the account has
-	// one password at a time. A target's estimate covers changing and verifying the password, and
-	// the leader adds the time for its Raft commits.
+	// one password at a time. The target fills in the time to change and verify the password. The
+	// leader then adds the time for its Raft commits.
 	Gap time.Duration
 }
 
-// Finding is the result of one check. Like the message of an Error, Text contains neither a secret
-// nor text from a server.
+// Finding is the result of one check of a dry run. Text must not contain a secret or any text that
+// a server sent.
 type Finding struct {
 	Result Result
 	Text   string
@@ -85,8 +90,8 @@ const (
 	Passed  Result = "ok"
 	Warning Result = "warning" // the rotation would finish, but could disrupt jobs
 	Failed  Result = "fails"   // the rotation would not finish
-	// Unchecked means that the check was skipped. It would have to change the server, or it needs a
-	// privilege that the administrator lacks.
+	// Unchecked means that the check was skipped, either because it would modify the server or
+	// because the administrator lacks a privilege that it needs.
 	Unchecked Result = "not checked"
 )
 

@@ -27,8 +27,8 @@ func (s Step) Permanent(format string, args ...any) error {
 	return &Error{Kind: s.Kind, Step: s.Name, Message: fmt.Sprintf(format, args...), Err: ErrPermanent}
 }
 
-// Transient returns an error that wraps err, which may be nil. The failed step is retried unless
-// err wraps ErrPermanent.
+// Transient returns an error that wraps err, which may be nil. The failed step is normally retried.
+// It is not retried if err itself wraps ErrPermanent.
 func (s Step) Transient(err error, format string, args ...any) error {
 	return &Error{Kind: s.Kind, Step: s.Name, Message: fmt.Sprintf(format, args...), Err: err}
 }
@@ -67,14 +67,16 @@ func (s Step) NetworkError(ctx context.Context, a Address, err error) error {
 	return s.Transient(nil, "the connection to %s broke", a)
 }
 
-// serverUnreachable matches the message of an outbound.ProxyError if the proxy has tried to connect
-// to the server: HTTP status 502 to 504, or SOCKS reply 3 to 6 (RFC 1928, section 6).
+// serverUnreachable matches the outbound.ProxyError messages which mean that the proxy tried to
+// connect to the server and failed: HTTP status 502 to 504, or SOCKS reply 3 to 6 (RFC 1928,
+// section 6).
 var serverUnreachable = regexp.MustCompile(
 	`: (status 50[234]|unknown error (network unreachable|host unreachable|connection \w+|TTL expired));`)
 
-// IsBlocked reports whether the vault's allowlist or a forward proxy has rejected a connection, or
-// the proxy is unreachable. The server may then be running, so it must not be skipped as down. err
-// is the error of a dial, or the result of NetworkError.
+// IsBlocked reports whether a connection failed before it could reach the server: the vault's
+// allowlist or a forward proxy rejected it, or the proxy is unreachable. In these cases the server
+// may be running, so callers must not treat it as down and skip it. err is a dial error or the
+// result of NetworkError.
 func IsBlocked(err error) bool {
 	if _, ok := errors.AsType[*outbound.NotAllowedError](err); ok {
 		return true
@@ -96,7 +98,8 @@ func PermanentIfRejected(err error) error {
 	return err
 }
 
-// MarkUnchanged marks an error of Apply with ErrUnchanged.
+// MarkUnchanged adds ErrUnchanged to an error returned by Apply, to indicate that the failed call
+// changed nothing on the server.
 func MarkUnchanged(err error) error {
 	if e, ok := errors.AsType[*Error](err); ok {
 		return &Error{Kind: e.Kind, Step: e.Step, Message: e.Message, Err: errors.Join(e.Err, ErrUnchanged)}
@@ -114,7 +117,8 @@ func Pause(ctx context.Context) error {
 	}
 }
 
-// ListKinds returns the text that lists the supported kinds of targets after an unknown kind.
+// ListKinds returns the list of supported target kinds, as text for the error message about an
+// unknown kind.
 func ListKinds[T any](unknown string, kinds map[string]T) string {
 	text := "supported kinds: " + strings.Join(slices.Sorted(maps.Keys(kinds)), ", ")
 	compatible := map[string]string{"valkey": "redis", "postgres": "postgresql", "seaweedfs": "s3", "openldap": "ldap"}

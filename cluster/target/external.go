@@ -8,9 +8,9 @@ import (
 // This file has helpers for the webhook and command targets. Both targets delegate their changes to
 // user-supplied code, whose only read-only operation is "verify".
 
-// VerifyCurrent asks the user-supplied code whether the secret's current value is valid. It skips
-// the check and returns nil if the secret does not have the given field yet, or if the user ran
-// `hizo rotation run --reset`.
+// VerifyCurrent asks the target's webhook or program whether the secret's current value is valid.
+// It skips the check and returns nil if the secret does not have the given field yet, or if the
+// user ran `hizo rotation run --reset`.
 func VerifyCurrent(ctx context.Context, to Target, a Attempt, field string) error {
 	if a.Reset || a.Old[field].Len() == 0 {
 		return nil
@@ -28,9 +28,10 @@ func VerifyCurrent(ctx context.Context, to Target, a Attempt, field string) erro
 	return &Error{Kind: e.Kind, Step: "stage", Message: message, Err: e.Err}
 }
 
-// AttemptForVerify returns the attempt to send in a verification request. When the current value is
-// being verified, the result has a different ID. The user-supplied code may cache responses by ID,
-// and must not confuse the current value with the new value.
+// AttemptForVerify returns the Attempt to send to a webhook or program in a "verify" request. If
+// the request verifies the secret's current value instead of the new one, the result has a modified
+// ID. The webhook or program may cache its responses by ID, so the two verifications need different
+// IDs.
 func AttemptForVerify(a Attempt) Attempt {
 	if holds(a.Old, a.New) {
 		clear(a.ID[12:])
@@ -38,8 +39,8 @@ func AttemptForVerify(a Attempt) Attempt {
 	return a
 }
 
-// DryRunByVerify implements the dry run of a target that calls user-supplied code. The `who`
-// argument is the name by which the findings refer to that code.
+// DryRunByVerify implements the dry run for the webhook and command targets, by verifying the
+// secret's current value. The `who` argument names the webhook or program in the findings.
 func DryRunByVerify(ctx context.Context, to Target, a Attempt, field, who string) (r Report) {
 	if a.Old[field].Len() == 0 {
 		r.Add(Unchecked, "whether %s is reachable: the secret has no field %s to verify yet", who, field)

@@ -125,8 +125,8 @@ func (g Guard) Transport(roots *x509.CertPool, serverName string) *outbound.Tran
 	})
 }
 
-// Route returns how a protocol other than HTTP reaches the server: through the proxy in ALL_PROXY,
-// or directly.
+// Route returns the route for non-HTTP connections to the server: either through the proxy in
+// ALL_PROXY, or direct.
 func (a Address) Route() outbound.Route { return outbound.OtherTLS.IfTLS(a.TLS).For(a.String()) }
 
 // Dial opens a TCP connection to the server, for a protocol other than HTTP. It does not start TLS.
@@ -141,9 +141,10 @@ func (a Address) dial(ctx context.Context, address string) (net.Conn, error) {
 	return outbound.Dial(ctx, a.Route(), address)
 }
 
-// DialDatabase is the dial function of a database driver, for one step. The driver may have
-// resolved the host in `address`. The server may send 4 MiB in all, which bounds the rows that a
-// driver collects.
+// DialDatabase is the dial function for database drivers. The `address` argument comes from the
+// driver, which may have already resolved the host name. A connection lasts for one step of a
+// rotation or lease operation. It may receive at most 4 MiB, which limits the rows that a driver
+// buffers in memory.
 func (a Address) DialDatabase(ctx context.Context, _, address string) (net.Conn, error) {
 	if !outbound.AllowlistOf(ctx).Unrestricted {
 		address = a.String() // the list may allow only the name
@@ -163,7 +164,7 @@ func (s Step) HTTPError(ctx context.Context, u *url.URL, err error) error {
 		port = p
 	}
 	if errors.Is(err, errBlocked) {
-		// The error is transient, so that the attempt resumes once the URL or the node's
+		// Return a transient error, so that the rotation resumes once the URL or the node's
 		// configuration is fixed.
 		return s.Transient(nil,
 			"%s has an address that this node does not send requests to; rotation.webhook_allow in the node's configuration can allow it", u.Host)
@@ -171,9 +172,10 @@ func (s Step) HTTPError(ctx context.Context, u *url.URL, err error) error {
 	return s.NetworkError(ctx, Address{Host: u.Hostname(), Port: port}, err)
 }
 
-// Destinations returns what a Target or Users needs in a vault's allowlist with the given options:
-// HOST:PORT of each configured server, or command:NAME. The options need not be valid. The result
-// serves to reject a setting early; outbound.Dial enforces the list.
+// Destinations returns the entries that a vault's outbound allowlist needs for a Target or Users
+// (`of`) with the given options. Each entry is the HOST:PORT of a configured server, or
+// command:NAME. The options may be invalid. The result is used only to reject a configuration
+// early; outbound.Dial enforces the allowlist.
 func Destinations(of any, config map[string]string) []string {
 	if t, ok := of.(interface {
 		Destinations(config map[string]string) []string

@@ -5,8 +5,8 @@ import (
 	"testing"
 )
 
-// TestGuard checks which addresses the guard blocks. The dialer resolves names, and the guard sees
-// each address before the connection.
+// TestGuard checks which IP addresses the guard blocks. It does not test host names, because the
+// dialer resolves them and passes each IP address to the guard before connecting.
 func TestGuard(t *testing.T) {
 	g := Guard{
 		Allow:   []netip.Prefix{netip.MustParsePrefix("10.7.0.0/16"), netip.MustParsePrefix("127.0.0.9/32")},

@@ -38,8 +38,9 @@ func (s Step) VisitAll(ctx context.Context, all []Address, visit func(ctx contex
 	return errs
 }
 
-// Recover calls f, and turns a panic into a transient error. Every goroutine that runs a driver needs
-// it: a server's response can make a driver panic, and the next leader would repeat the call.
+// Recover calls f, and converts a panic into a transient error. Every goroutine that runs a
+// database driver must use it, because a server's response can make a driver panic. An unrecovered
+// panic would crash the leader, and then the next leader when it repeats the call.
 func Recover(kind string, f func() error) (err error) {
 	defer func() {
 		if recover() != nil { // do not report the value, which may contain a secret
@@ -72,13 +73,13 @@ func (c *PasswordCall) WrongPassword(l Login, at Address) error {
 		"store the right one with `hizo secret put`, or set a new one with `hizo rotation run --reset`", l.Username, at)
 }
 
-// MustVerifyOld reports whether the old credentials must be verified before anything is changed. It
-// returns false if there are no old credentials, or if the attempt is a password reset.
+// MustVerifyOld reports whether the old credentials must be verified before anything is changed.
+// That is the case if old credentials exist and the user did not run `hizo rotation run --reset`.
 func (c *PasswordCall) MustVerifyOld() bool { return c.Old.IsSet() && !c.Attempt.Reset }
 
 // NextAccount returns the name of the account that gets the new password. It returns an error if
-// the rotation would affect the administrator's account, unless the administrator's own secret is
-// being rotated.
+// the rotation would affect the administrator's account. As an exception, that is allowed if the
+// secret being rotated is the administrator's own.
 func (c *PasswordCall) NextAccount() (string, error) {
 	v, err := c.NextValue()
 	name := c.LoginOf(v).Username

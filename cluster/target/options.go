@@ -16,8 +16,8 @@ import (
 // VAULT/PATH. The rotation engine reads that secret, and passes it to the target as Attempt.Admin.
 const OptionAdmin = "admin"
 
-// Options parses the options of a target, and collects validation errors. An option that is never
-// read is an error too, so that misspellings are not ignored.
+// Options parses the options of a target, and collects validation errors. Err also reports every
+// option that was set but never read, so that misspelled names are detected.
 type Options struct {
 	config map[string]string
 	known  []string

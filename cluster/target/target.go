@@ -19,9 +19,9 @@ import (
 // Value is one version of a secret: its fields by name.
 type Value = map[string]secret.Bytes
 
-// Attempt is one attempt to rotate one secret. The New field never changes after the Stage step. A
-// repeated or delayed call, even from a former Raft leader, can therefore only set the same value
-// again.
+// Attempt describes one execution of a secret's rotation, from Stage to Retire or Fence. The New
+// field never changes after the Stage step. So a repeated or delayed call, even from a former Raft
+// leader, can only set the same value again.
 type Attempt struct {
 	ID          [16]byte // later attempts have larger IDs
 	Cluster     [16]byte // ID of the Hizo cluster
@@ -53,15 +53,15 @@ type Target interface {
 	Verify(ctx context.Context, a Attempt) error
 	// Retire revokes the old value at the server.
 	Retire(ctx context.Context, a Attempt) error
-	// Fence aborts the attempt: it terminates the attempt's running operations and rolls back the
-	// attempt's changes. Another attempt may begin afterwards.
+	// Fence aborts the rotation: it terminates the rotation's running operations at the server and
+	// rolls back its changes. A new rotation may begin afterwards.
 	Fence(ctx context.Context, a Attempt) error
 }
 
-// SingleValued is implemented by a Target that, with some options, can hold only one password per
-// account. In that case Apply invalidates the old password, and jobs cannot log in until the
-// secret's new version becomes current. To keep this outage short, the leader aborts the attempt
-// early if Verify fails.
+// SingleValued is implemented by a Target whose accounts may have only one password at a time,
+// depending on the options. For such an account, Apply invalidates the old password, and jobs
+// cannot log in until the secret's new version becomes current. To keep this outage short, the
+// leader aborts the rotation early if Verify fails.
 type SingleValued interface {
 	HoldsOneValue(config map[string]string) bool
 }
@@ -108,7 +108,7 @@ var ErrPermanent = errors.New("trying again does not help")
 var ErrRejected = errors.New("the password is rejected")
 
 // ErrUnchanged marks an Apply error that is known to have left the server unchanged, with no
-// request still in flight. The attempt then needs no rollback (Fence).
+// request still in flight. The rotation then needs no rollback (Target.Fence).
 var ErrUnchanged = errors.New("nothing was changed")
 
 // ErrBusy marks an error that was caused by other clients of a working server, such as a connection

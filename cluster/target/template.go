@@ -56,8 +56,8 @@ type UserCall struct {
 	Admin Login
 }
 
-// Begin initializes the call. The `wrong` argument is the error from parsing the options, if any.
-// Begin returns that error marked as permanent.
+// Begin initializes c for the operation `name` on the user u. The `wrong` argument is the error
+// from parsing the options, or nil. Begin returns that error, marked as permanent.
 func (c *UserCall) Begin(kind, name string, u User, wrong error) error {
 	c.Step, c.User, c.Admin = Step{kind, name}, u, AdminLogin(u.Admin)
 	switch {

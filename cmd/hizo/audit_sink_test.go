@@ -17,7 +17,8 @@ import (
 	"github.com/hizo/hizo/cluster/sink"
 )
 
-// The script needs its own cluster, because a proposed sink change shows a warning to every user.
+// This test script needs its own cluster, because a proposed change to an audit sink shows a
+// warning to every user of the cluster.
 func TestSinkScript(t *testing.T) {
 	engine := sink.New(sink.Config{Kinds: sink.Kinds()})
 	c := apitest.Start(t, apitest.Options{

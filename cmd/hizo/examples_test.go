@@ -70,8 +70,8 @@ func runWithJSON(r *reader, line string) {
 	}
 }
 
-// runHelpExamples sets up the preconditions of each help example and passes the example to the
-// callback. Setup that a shell can do is in testdata/examples.sh.
+// runHelpExamples calls run for each example in the command-line help, after setting up what the
+// example needs. The setup steps that are shell commands are in testdata/examples.sh.
 func runHelpExamples(t *testing.T, run func(r *reader, line string)) {
 	t.Parallel()
 	vendor, sinks := attesttest.NewVendor(t), sink.New(sink.Config{Kinds: sink.Kinds()})
@@ -182,8 +182,9 @@ func (r *reader) bindAccount(provider *issuertest.Provider, user string) {
 	}
 }
 
-// revealWithPasskey creates a SecurityEngineer who enrolls a passkey and reveals ml/db with it. It
-// sets $PASSKEY_ID, and $SEQUENCE to the number of the audit record.
+// revealWithPasskey creates a user with the SecurityEngineer role, who enrolls a passkey and uses
+// it to reveal the secret ml/db. It sets the environment variables PASSKEY_ID (the passkey's ID)
+// and SEQUENCE (the sequence number of the audit record).
 func (r *reader) revealWithPasskey(user string) {
 	ctx, session := r.t.Context(), r.cluster.User(user, "SecurityEngineer")
 	web := &browser{cluster: r.cluster, key: passkeytest.New(r.t, "https://hizo.test")}

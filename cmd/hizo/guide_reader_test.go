@@ -114,8 +114,8 @@ func (r *reader) prepare(command string) {
 	r.newCredentials()
 }
 
-// example runs a command of the page and returns its output. If rejection is not empty, the command
-// must fail with that text.
+// example runs a command from the documentation page and returns its output. If rejection is not
+// empty, the command must fail with that text.
 func (r *reader) example(kind, command, rejection string) string {
 	if strings.HasSuffix(kind, "job") {
 		command = "(HIZO_TOKEN_FILE=$GIVEN/job\n" + command + "\n)"

@@ -12,7 +12,8 @@ import (
 	"github.com/hizo/hizo/cmd/internal/pagetest"
 )
 
-// docs/internals/testing.md describes the tests in this file, and the marks that pages use.
+// docs/internals/testing.md describes the tests in this file, and the annotations in documentation
+// pages that control them.
 
 const repository = "../.."
 
@@ -79,8 +80,8 @@ var (
 	shellBlock = regexp.MustCompile("(?m)^ *```(sh|bash|console)\\b|\\| command \\|$")
 )
 
-// follow runs the commands of a documentation page, and returns the page with fresh output in its
-// console blocks.
+// follow runs the commands of a documentation page. It returns the page's text, with the output in
+// its console blocks replaced by the actual output.
 func (r *reader) follow(text string) string {
 	var out []string
 	file, tasks, skip := "", false, false

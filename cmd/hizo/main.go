@@ -108,8 +108,9 @@ func execute(args []string) int {
 	if c.JSON {
 		c.Format = "json"
 	}
-	// Cancel the context on a signal, except for `run` and `agent`, which forward signals to their
-	// child process. These two keep running, so they must not wait for standard error.
+	// Cancel the context on a signal. `hizo run` and `hizo agent` are exceptions, because they
+	// forward signals to their child process. These two commands are also long-running, so their
+	// writes to standard error must not block.
 	s.Ctx = context.Background()
 	if name := strings.Fields(command.Command())[0]; name != "run" && name != "agent" {
 		var stop context.CancelFunc

@@ -58,7 +58,8 @@ aws: {listen: "127.0.0.1:0", secret: %[3]s/db, token_file: aws}
 connect: [{upstream: %[3]s/api, listen: "127.0.0.1:0", env_file: api.env}]
 `
 
-// Each kind of revocation reaches each holder of a copy in `hizo agent` and `hizo run --watch`.
+// Every way of revoking access must stop every part of `hizo agent` and `hizo run --watch` that
+// holds a copy of the secret, such as files, the cache and the socket.
 func TestRevocationReachesEveryHolder_Slow(t *testing.T) {
 	c := apitest.Start(t, apitest.Options{})
 	const (
@@ -134,7 +135,8 @@ func TestRevocationReachesEveryHolder_Slow(t *testing.T) {
 	})
 }
 
-// holders is a running agent and a running `hizo run --watch`, with the same identity.
+// holders is a running agent and a running `hizo run --watch` that share one identity. It tracks
+// each place where they hold or serve a secret value.
 type holders struct {
 	t       *testing.T
 	dir     string
@@ -222,8 +224,9 @@ func startHolders(t *testing.T, c *apitest.Cluster, issuer *issuertest.Issuer, n
 	return h
 }
 
-// awaitStopped waits until exactly the named holders serve nothing. Later calls ignore the stream,
-// because a closed stream stays closed.
+// awaitStopped waits until the holders listed in `names` have stopped serving the value, and all
+// other holders still serve it. Later calls no longer check the "stream" holder, because a closed
+// stream stays closed.
 func (h *holders) awaitStopped(names string) {
 	h.t.Helper()
 	for n, serves := range h.holders {

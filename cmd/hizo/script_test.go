@@ -39,8 +39,9 @@ func TestMain(m *testing.M) {
 	testscript.Main(withRealClient{m}, map[string]func(){"hizo": main})
 }
 
-// withRealClient runs the tests with the real hizo program. By default, testscript installs a copy
-// of this test binary as the hizo command. The real program also starts in less than half the time.
+// withRealClient makes the tests use the real hizo program as the hizo command, instead of
+// testscript's default, a copy of this test binary. The real program also starts in less than half
+// the time.
 type withRealClient struct{ m *testing.M }
 
 func (w withRealClient) Run() int {
@@ -71,9 +72,9 @@ func TestLocalScripts(t *testing.T) {
 }
 
 // TestClusterScripts runs scripts against a shared three-node cluster. Each script uses its own
-// vaults and users, named after the script ($NAME). Each starts with an engineer's token, and with
-// the vault $NAME, the token of the workload $NAME/train, and a policy file that lets this workload
-// inject every secret in that vault.
+// vaults and users, named after the script ($NAME). A script starts with an engineer's token, the
+// vault $NAME, and the token of the workload $NAME/train. It also gets a policy file that lets this
+// workload inject every secret in the vault.
 func TestClusterScripts(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts a cluster")

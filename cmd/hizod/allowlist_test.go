@@ -16,8 +16,9 @@ import (
 	"github.com/hizo/hizo/transport/outbound"
 )
 
-// TestEveryTargetKeepsToTheAllowlist calls each method of each kind of target, with options that
-// name one server. Without that server in the allowlist, nothing may reach it.
+// TestEveryTargetKeepsToTheAllowlist calls each method of each kind of rotation target, with
+// options that name one server. If that server is not in the outbound allowlist, no call may
+// connect to it.
 func TestEveryTargetKeepsToTheAllowlist(t *testing.T) {
 	t.Parallel()
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
@@ -70,7 +71,8 @@ func TestEveryTargetKeepsToTheAllowlist(t *testing.T) {
 		}
 		return options
 	}
-	// run returns everything that the target reports.
+	// check tests one kind of target. Its `run` callback calls the target's methods, and returns
+	// everything that they report as text.
 	check := func(kind string, needed []string, run func(context.Context) string) {
 		want := server
 		if kind == "command" {

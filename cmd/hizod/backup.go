@@ -64,8 +64,8 @@ func newBackups(
 	})
 }
 
-// reloadableBucket is a backup destination whose bucket can be replaced. Transfers that have begun
-// continue with the old one.
+// reloadableBucket is a backup destination whose S3 bucket can be replaced at run time. Transfers
+// that are in progress continue with the old bucket.
 type reloadableBucket struct{ atomic.Pointer[s3.Bucket] }
 
 func (b *reloadableBucket) Create(ctx context.Context, name string) (backup.File, error) {

@@ -15,8 +15,8 @@ type checkCmd struct {
 	Token  bool   `help:"Also test and benchmark the TPM or HSM with temporary keys. You can do this while the node runs."`
 }
 
-// Run reports all errors in a configuration file. Unless --token is given, it does not open any of
-// the files, ports or HSMs that the configuration names.
+// Run reports all errors in a configuration file. By default, it does not open any of the files,
+// ports or HSMs that the configuration names. With --token, it also tests the HSM.
 func (c *checkCmd) Run(out output) error {
 	cfg, err := config.Load(c.Config)
 	if err != nil {

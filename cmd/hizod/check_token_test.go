@@ -178,7 +178,8 @@ func TestCheckTokenAfterCtrlC(t *testing.T) {
 	}
 }
 
-// The HSM check and the node together try a wrong PIN only once, whichever of them runs first.
+// A wrong PIN is sent to the HSM only once in total, regardless of whether `hizod check` or the
+// node tries it first.
 func TestCheckTokenTriesAPINOnce(t *testing.T) {
 	n := newCheckedNode(t, "pkcs11")
 	right, err := os.ReadFile(n.cfg.Seal.PKCS11.PINFile)
@@ -201,7 +202,8 @@ func TestCheckTokenTriesAPINOnce(t *testing.T) {
 	n.must(check())
 }
 
-// The check creates and deletes its keys while a running node searches the same HSM token.
+// `hizod check` creates and deletes its temporary keys while a running node searches the same HSM
+// token.
 func TestCheckTokenBesideANode_Slow(t *testing.T) {
 	n := newCheckedNode(t, "pkcs11")
 	exe, err := buildServer()

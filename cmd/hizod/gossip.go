@@ -31,8 +31,8 @@ func gossipStarter(cfg config.Gossip, log *slog.Logger) (cluster.StartGossip, er
 	}, nil
 }
 
-// gossipNetworks returns the networks from which gossip is accepted. They must be configured unless
-// gossip listens on a loopback address.
+// gossipNetworks returns the networks from which gossip is accepted. If gossip listens on a
+// non-loopback address, the configuration must list them.
 func gossipNetworks(cfg config.Gossip) ([]netip.Prefix, error) {
 	var list []netip.Prefix
 	for _, s := range cfg.CIDRs {

@@ -101,8 +101,9 @@ type program struct {
 	exited chan struct{}
 }
 
-// start runs a shell script in a process group of its own. `out` is its standard output and
-// standard error. If it is nil, the script's last command starts without standard descriptors.
+// start runs a shell script in its own process group. The script's standard output and standard
+// error go to `out`. If `out` is nil, the script's last command starts with standard input, output
+// and error closed.
 func (h host) start(out *os.File, script string, attr syscall.SysProcAttr) *program {
 	h.Helper()
 	p := &program{Cmd: exec.Command("/bin/sh", "-ec", script), host: h, exited: make(chan struct{})}
@@ -177,8 +178,8 @@ func (p *program) status(key string) string {
 	return value
 }
 
-// send sends a signal and waits until it is delivered. It resumes the program after a signal of job
-// control.
+// send sends a signal and waits until it is delivered. If it is a job-control signal that suspends
+// the program, send resumes the program.
 func (p *program) send(sig syscall.Signal) {
 	p.host.Helper()
 	p.host.must(p.Process.Signal(sig))
@@ -204,7 +205,8 @@ func catchable(except ...syscall.Signal) (all []syscall.Signal) {
 	return all
 }
 
-// accidents are the signals that must not end a daemon.
+// accidents lists the signals that must not terminate a daemon: all catchable signals except those
+// that ask it to exit.
 var accidents = catchable(unix.SIGINT, unix.SIGTERM, unix.SIGQUIT, unix.SIGABRT)
 
 func (h host) pipe() (r, w *os.File) {
@@ -247,8 +249,9 @@ func httpGet(url string) string {
 	return string(body)
 }
 
-// TestHostEvents_Slow gives hizod, the agent and `hizo run` each state of standard output and
-// standard error, and each signal. They must keep working, and still stop when asked to.
+// TestHostEvents_Slow runs hizod, the agent and `hizo run` with standard output and standard error
+// in various states, such as a broken pipe, and sends them every signal. They must keep working,
+// and still stop when asked to.
 func TestHostEvents_Slow(t *testing.T) {
 	t.Parallel()
 	h := newHost(t)
@@ -330,7 +333,8 @@ files: [{path: value, template: '{{variable "V"}}',
 				job.stdin.Close()
 			} else {
 				job.await("the job", func() bool { return h.read("signals") != "" })
-				// Go's runtime keeps URG and PROF, and the other four concern hizo itself.
+				// These signals are not forwarded to the job. The Go runtime uses SIGURG and
+				// SIGPROF, and the other four concern the hizo process itself.
 				own := []syscall.Signal{unix.SIGURG, unix.SIGPROF, unix.SIGCHLD, unix.SIGPIPE, unix.SIGTTIN, unix.SIGTTOU}
 				for _, sig := range catchable() {
 					job.send(sig)
@@ -364,9 +368,9 @@ files: [{path: value, template: '{{variable "V"}}',
 	}
 }
 
-// ignoresSignals reports whether a SigIgn mask from /proc has a signal, or is malformed. Signals 32
-// and 33 do not count: they belong to the C library, and GNU make starts its commands with them
-// ignored.
+// ignoresSignals reports whether a SigIgn mask from /proc shows any ignored signal. It also returns
+// true for a malformed mask. It disregards signals 32 and 33, which belong to the C library,
+// because GNU make starts its commands with them ignored.
 func ignoresSignals(mask string) bool {
 	bits, err := strconv.ParseUint(strings.TrimSpace(mask), 16, 64)
 	return err != nil || bits&^(3<<31) != 0
@@ -398,8 +402,9 @@ func TestMaskedOutput_Slow(t *testing.T) {
 		_, err := os.Stat(filepath.Join(h.dir, "finished"))
 		h.must(err)
 	})
-	// A run that was asked to end gives up its output. Another one, whose job has exited earlier, must
-	// still be waiting for its reader by then.
+	// When its output pipe is full, a `hizo run` that was asked to terminate discards the remaining
+	// output. A second `hizo run` (patient) gets no such signal. Although its job exited earlier,
+	// it must still be waiting for the pipe to be read.
 	sub("full pipe", func(h host) {
 		r, w := h.fullPipe()
 		patient := h.run(w, run+"sh -c 'echo result; echo >first'")

@@ -68,16 +68,17 @@ func main() {
 	}
 }
 
-// recoveryContext returns the context of a command that rewrites a data directory. It ends at
-// SIGINT or SIGTERM. A lost terminal (SIGHUP) or a closed output pipe does not stop the command.
+// recoveryContext returns the context for a command that rewrites a data directory. SIGINT or
+// SIGTERM cancels the context. A lost terminal (SIGHUP) or a closed output pipe does not stop the
+// command.
 func recoveryContext() (context.Context, context.CancelFunc) {
 	daemon.CaptureOutput()
 	daemon.HandleSignals(func() {})
 	return signal.NotifyContext(context.Background(), syscall.SIGINT, syscall.SIGTERM)
 }
 
-// usageError appends the relevant help command to a command-line error. It drops the exit code that
-// the parser attached.
+// usageError extends a command-line error with a hint that names the relevant help command. The
+// returned error does not carry the exit code that the parser attached to err.
 func usageError(err error) error {
 	path := "hizod"
 	if p, ok := errors.AsType[*kong.ParseError](err); ok && p.Context != nil && p.Context.Selected() != nil {
@@ -99,7 +100,7 @@ func fatal(err error) {
 	exit(code)
 }
 
-// exit ends the process after a short wait for queued log lines.
+// exit waits briefly for queued log lines to be written, and then ends the process.
 func exit(code int) {
 	daemon.Log.Flush()
 	os.Exit(code)

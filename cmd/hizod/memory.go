@@ -16,9 +16,9 @@ import (
 // is small, so with Go's default setting a busy node would collect ten times a second.
 const minGarbage = 32 << 20
 
-// limitMemory tunes the garbage collector. Unless GOMEMLIMIT is set, the soft memory limit becomes
-// three quarters of the available memory. The last quarter is left for the database and the HSM
-// library. Unless GOGC is set, paceCollector adjusts it after each collection.
+// limitMemory tunes the garbage collector. If GOMEMLIMIT is not set, it sets the soft memory limit
+// to three quarters of the available memory. The rest is left for the database and the HSM library.
+// If GOGC is not set, it starts paceCollector, which adjusts GOGC after each collection.
 func limitMemory() {
 	if os.Getenv("GOMEMLIMIT") == "" {
 		debug.SetMemoryLimit(availableMemory(os.DirFS("/")) / 4 * 3)
@@ -42,8 +42,9 @@ func paceCollector(struct{}) {
 }
 
 // gcPercent returns the GOGC value for a heap with the given numbers of live and scannable bytes.
-// Like Go's default, it lets the heap double between collections. However, large pointer-free
-// buffers, such as the 64 MiB of a running password hash, do not count toward that growth.
+// Like Go's default, the value lets the heap double between collections. However, large
+// pointer-free buffers do not raise the allowed growth. An example is the 64 MiB buffer used to
+// hash a password.
 func gcPercent(live, scanned uint64) int {
 	garbage := max(minGarbage, min(live, 2*scanned))
 	return int(max(1, 100*garbage/max(live, 4<<20))) // the Go runtime treats any smaller heap as 4 MiB

@@ -31,8 +31,8 @@ import (
 	"github.com/hizo/hizo/cmd/hizod/internal/sharefile"
 )
 
-// TestOldData reads what an earlier hizod stored: state, snapshot, log, backup, an encrypted
-// variable and the audit log.
+// TestOldData checks that this build can read the data that earlier hizod versions stored: the
+// state, a snapshot, the Raft log, a backup, an encrypted variable and the audit log.
 //
 // testdata/olddata holds one archive for each tagged release. To add an archive, build hizo and
 // hizod at that tag and follow the instructions in testdata/olddata/make.sh. Never replace the
@@ -122,8 +122,9 @@ func unpack(t *testing.T, archive string) *oldCluster {
 	return c
 }
 
-// nodeConfig configures a node whose clock is set to one hour after the archived cluster was
-// stopped. With the real clock, the encrypted variable would expire after a year.
+// nodeConfig returns a node configuration whose clock is set to one hour after the archived cluster
+// was stopped. With the real clock, the test would fail after a year, when the encrypted variable
+// in the archive expires.
 func (c *oldCluster) nodeConfig(t *testing.T, data string) *config.Config {
 	t.Helper()
 	ports, err := dev.FreePorts(2)
@@ -171,8 +172,8 @@ func (c *oldCluster) text(t *testing.T, name string) string {
 	return strings.TrimSpace(string(b))
 }
 
-// change returns a context for one mutating RPC. Its request ID carries the time of the node's
-// clock, because nodes reject IDs from the future.
+// change returns a context with a new request ID for one mutating RPC. The timestamp in the ID
+// comes from the node's fake clock, because the node rejects IDs whose timestamp is in its future.
 func (c *oldCluster) change(t *testing.T) context.Context {
 	id := uuid.Must(uuid.NewV7())
 	ms := c.config.Clock().UnixMilli()
@@ -261,8 +262,8 @@ func (c *oldCluster) read(t *testing.T) {
 	c.verifyAudit(t, cl)
 }
 
-// inject logs in as the workload and fetches the pipeline's variables, which its policy allows: a
-// secret value and an encrypted variable.
+// inject logs in as the test workload and fetches the two CI pipeline variables that the workload's
+// policy allows: a secret value and an encrypted variable.
 func (c *oldCluster) inject(t *testing.T, cl *client.Client) {
 	id, err := cl.Identities().CreateSecretID(c.change(t), &hizov1.CreateSecretIDRequest{Workload: "ml/train"})
 	if err != nil {

@@ -59,8 +59,9 @@ func (o output) logger(c config.Log) *slog.Logger {
 	return c.NewLogger(os.Stderr, new(slog.LevelVar))
 }
 
-// daemonize prepares a command that keeps running: SIGHUP reloads the given settings. It returns a
-// logger that never blocks, and its level. Call daemon.CaptureOutput first.
+// daemonize sets up a long-running command, so that SIGHUP reloads the given settings. It returns a
+// logger that never blocks, and the variable that holds the logger's level. Call
+// daemon.CaptureOutput first.
 func (o output) daemonize(c config.Log, settings *reload.Set) (*slog.Logger, *slog.LevelVar) {
 	if o.json {
 		c.Format = "json"

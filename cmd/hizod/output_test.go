@@ -21,10 +21,10 @@ import (
 	"github.com/hizo/hizo/crypto/testenv"
 )
 
-// quiet discards the result of a command.
+// quiet is an output that discards the result of a command.
 var quiet = output{stdout: io.Discard}
 
-// jsonField returns a field of the one JSON object that printed must consist of.
+// jsonField parses `printed`, which must be exactly one JSON object, and returns the named field.
 func jsonField(t *testing.T, printed []byte, name string) any {
 	t.Helper()
 	var object map[string]any
@@ -34,8 +34,9 @@ func jsonField(t *testing.T, printed []byte, name string) any {
 	return object[name]
 }
 
-// jsonCommands lists command lines in the order in which they run, each with a field of its JSON
-// output. Commands that keep running have a log message instead.
+// jsonCommands lists the command lines to test, in the order in which they run. Each entry names a
+// field that the command's JSON output must have. For a long-running command, the entry names an
+// expected log message instead.
 var jsonCommands = []struct{ command, args, field, logs string }{
 	{command: "--version", field: "version"},
 	{command: "check", args: "--config software.yaml", field: "valid"},
@@ -127,7 +128,8 @@ func TestCommandsPrintJSON_Slow(t *testing.T) {
 	}
 }
 
-// waitForJSONLog runs cmd until it logs the message. Everything before that must be JSON too.
+// waitForJSONLog runs cmd until it logs the given message in JSON. All earlier log lines must be
+// JSON too.
 func waitForJSONLog(t *testing.T, cmd *exec.Cmd, message string) {
 	log, err := cmd.StderrPipe()
 	if err == nil {

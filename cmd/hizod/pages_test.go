@@ -12,7 +12,7 @@ import (
 
 var update = flag.Bool("update", false, "rewrite docs/reference/cli-hizod.md")
 
-// The CLI reference must match the program's grammar.
+// The CLI reference page must match the program's commands and flags.
 func TestManual(t *testing.T) {
 	const page = "cli-hizod.md"
 	pages := pagetest.Reference(kong.Must(&cli{}, kong.Name("hizod")).Model.Node,

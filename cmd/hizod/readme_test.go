@@ -17,8 +17,8 @@ import (
 	"github.com/hizo/hizo/crypto/testenv"
 )
 
-// readmePath checks the README's size, and returns the commands of its quick start after `make
-// build`.
+// readmePath returns the commands that follow `make build` in the README's quick start. It also
+// checks the README's size.
 func readmePath(t *testing.T) (commands []string) {
 	text, err := os.ReadFile("../../README.md")
 	if err != nil {

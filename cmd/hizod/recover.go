@@ -125,7 +125,8 @@ func (c *recoverCmd) finish(
 	return out.printJSON(planFields("recovered", plan))
 }
 
-// printState prints the state of the node, and a report to pass to `hizod recover` on another node.
+// printState prints the state of the node. It also prints a report, which the operator passes to
+// `hizod recover` on another node.
 func (c *recoverCmd) printState(o *recovery.Offline, out output) error {
 	report, err := o.Report(time.Now())
 	if err != nil {

@@ -124,8 +124,8 @@ func (c *restoreCmd) trust() (audit.Trust, error) {
 	return audit.ParseTrust(string(text))
 }
 
-// readCheckpoint reads the audit checkpoint in the --checkpoint file, or returns nil if the flag is
-// not set. The restore compares this checkpoint with the audit log in the backup.
+// readCheckpoint reads the audit checkpoint from the file that --checkpoint names. It returns nil
+// if the flag is not set. The restore compares this checkpoint with the audit log in the backup.
 func (c *restoreCmd) readCheckpoint(trust audit.Trust) (*recovery.Head, error) {
 	if c.Checkpoint == "" {
 		return nil, nil

@@ -19,8 +19,9 @@ import (
 // identity key.
 const identityFile = "identity"
 
-// openNodeSeal opens the configured seal (HSM, TPM or key file). If the node is already a cluster
-// member, the seal must hold the node's existing identity key.
+// openNodeSeal opens the configured seal, which is the HSM, TPM or key file that holds the node's
+// keys. If the node is already a cluster member, the seal must hold the node's existing identity
+// key.
 func openNodeSeal(cfg *config.Config, log *slog.Logger) (seal.Seal, error) {
 	if err := cluster.CheckFormat(cfg.DataDir); err != nil { // check the format first, because opening a seal may write to data_dir
 		return nil, err
@@ -51,8 +52,9 @@ func openNodeSeal(cfg *config.Config, log *slog.Logger) (seal.Seal, error) {
 	return s, err
 }
 
-// writeIdentity writes the fingerprint of the seal's identity key to identityFile. Call it only
-// after package cluster has confirmed that the seal belongs to this data directory.
+// writeIdentity writes the fingerprint of the node's identity key to identityFile. Call it only
+// after package cluster has confirmed that the seal s (the HSM, TPM or key file) belongs to this
+// data directory.
 func writeIdentity(dataDir string, s seal.Seal) error {
 	fp, err := seal.Fingerprint(s.Identity())
 	if err != nil {

@@ -64,7 +64,8 @@ func (n *tokenNode) read(path string) string {
 }
 
 // start runs hizod and returns two functions. The `fails` function waits until the process fails on
-// its own with the given text. The `output` function returns what the process has printed.
+// its own, and checks that its output contains the given text. The `output` function returns what
+// the process has printed.
 func (n *tokenNode) start(command string) (fails func(words string), output func() string) {
 	program, err := buildServer()
 	n.must(err)
@@ -145,8 +146,8 @@ func TestTokenFaults_Slow(t *testing.T) {
 	}
 }
 
-// A node whose HSM can sign but not wrap keys must not write a bootstrap file or a fingerprint.
-// Without them, it cannot be initialized or get a join token.
+// A node whose HSM can sign but cannot wrap keys must not write a bootstrap file or a fingerprint
+// file. Without these files, the node cannot be initialized or get a join token.
 func TestTokenThatOnlySignsGetsNothing(t *testing.T) {
 	needs(t, "softhsm")
 	token, err := softhsm.Provision(t.TempDir(), "hizo-n1")
@@ -168,9 +169,9 @@ func TestTokenThatOnlySignsGetsNothing(t *testing.T) {
 	}
 }
 
-// A member whose TPM state file is missing must not get new keys. New keys would hide the problem
-// and use up TPM storage, and their state file would take the place of the one that must be
-// restored.
+// A cluster member whose TPM state file is missing must not generate new keys. New keys would hide
+// the problem and use up TPM storage. They would also create a new state file, although the
+// operator needs to restore the original one.
 func TestMemberWithoutItsTPMFileGetsNoNewKeys(t *testing.T) {
 	data := t.TempDir()
 	n := &tokenNode{t: t,

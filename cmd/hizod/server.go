@@ -30,8 +30,8 @@ import (
 	"github.com/hizo/hizo/transport"
 )
 
-// closeTimeout is the time limit for each step when the node stops: transferring leadership, and
-// finishing calls.
+// closeTimeout is the time limit for each of two shutdown steps: transferring leadership, and
+// waiting for in-flight calls to finish.
 const closeTimeout = 5 * time.Second
 
 type serverCmd struct {
@@ -61,9 +61,9 @@ func (c *serverCmd) Run(out output) error {
 	return serve(ctx, cfg, log, settings)
 }
 
-// serve runs one node. It starts the components in dependency order and stops them in reverse: the
-// probe port, the seal, the peer port, the node, the client port. It adds the certificate files to
-// `settings`.
+// serve runs one node. It starts the components in dependency order: the health probe port, the
+// seal, the peer port, the node and the client port. It stops them in reverse order. It registers
+// the certificate files in `settings`, so that SIGHUP reloads them.
 func serve(ctx context.Context, cfg *config.Config, log *slog.Logger, settings *reload.Set) (err error) {
 	if err := hardenProcess(cfg.MemoryLock); err != nil {
 		return err

@@ -50,8 +50,8 @@ func TestWebConfig(t *testing.T) {
 	}
 }
 
-// OpenSSL acts as the company's CA. The node is not initialized, so it serves the login page
-// itself.
+// In this test, OpenSSL acts as the company's CA. The node is not initialized, so it has no leader
+// to forward to and serves the login page itself.
 func TestWebWithTheCompanysCertificate(t *testing.T) {
 	testenv.Programs(t, "openssl")
 	dir := t.TempDir()

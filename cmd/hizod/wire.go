@@ -33,8 +33,8 @@ import (
 	"github.com/hizo/hizo/transport"
 )
 
-// This file is the only one that lists the implementations of seals, rotation and lease targets,
-// and the transport.
+// This file is the only one that selects concrete implementations. It does so for seals, rotation
+// targets, lease targets and the transport.
 
 // openSeal opens the configured seal: the HSM, TPM or key file that holds the node's keys.
 func openSeal(cfg config.Seal, log *slog.Logger) (seal.Seal, error) {
@@ -63,8 +63,9 @@ func openSeal(cfg config.Seal, log *slog.Logger) (seal.Seal, error) {
 	return nil, fmt.Errorf("seal.type: %q is unknown", cfg.Type)
 }
 
-// openScratchSeal opens a seal with temporary keys in the configured device. The caller must close
-// the seal, and then call the returned function to delete the keys.
+// openScratchSeal creates temporary keys in the configured HSM or TPM, and returns a seal that uses
+// them. For a software seal, it uses a temporary key file. The caller must close the seal, and then
+// call `remove` to delete the keys.
 func openScratchSeal(cfg config.Seal) (s seal.Seal, remove func() error, err error) {
 	switch cfg.Type {
 	case "pkcs11":
@@ -107,7 +108,8 @@ func openScratchSeal(cfg config.Seal) (s seal.Seal, remove func() error, err err
 // fingerprint returns the SHA-256 of the PKIX encoding of a node's identity key, in hex.
 func fingerprint(s seal.Seal) (string, error) { return seal.Fingerprint(s.Identity()) }
 
-// rotationTargets returns the kinds of servers whose credentials can be rotated.
+// rotationTargets returns an implementation for each kind of server whose credentials can be
+// rotated.
 func rotationTargets(cfg config.Rotation, members *cluster.Directory) (map[string]target.Target, error) {
 	commands := make(map[string]command.Program, len(cfg.Commands))
 	for name, c := range cfg.Commands {

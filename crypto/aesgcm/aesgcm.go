@@ -27,8 +27,8 @@ const KeySize = 32
 // Cipher encrypts under one key. It is safe for concurrent use.
 type Cipher struct{ aead cipher.AEAD }
 
-// New returns the cipher for key. It returns an error unless key has KeySize bytes. The caller may
-// wipe key afterward, but a copy stays inside crypto/aes.
+// New returns the cipher for key. It returns an error if key is not KeySize bytes long. The caller
+// may wipe key afterward, but a copy stays inside crypto/aes.
 //
 // Nonces are random, so the caller must limit one key to 2^31 encryptions. That is half the limit
 // of NIST SP 800-38D, section 8.3.

@@ -9,7 +9,7 @@ import (
 	"github.com/hizo/hizo/crypto/durable"
 )
 
-// syncs is a file that records its size at each Sync.
+// syncs is a fake file that records its size each time Sync is called.
 type syncs struct {
 	bytes.Buffer
 	at  []int

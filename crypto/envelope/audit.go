@@ -49,11 +49,11 @@ func salted(body []byte) []byte {
 	return append(b, body...)
 }
 
-// SealAudit encrypts the confidential fields (`body`) of an audit record with the given generation
-// of the keyring.Audit key. The `bind` argument holds the record's public fields, as encoded by
-// AuditBind. The result is 66 bytes longer than `body`.
+// SealAudit encrypts `body`, the confidential fields of an audit record, with the given generation
+// of the keyring.Audit key. The `bind` argument is the additional authenticated data: the record's
+// public fields, as encoded by AuditBind. The result is 66 bytes longer than `body`.
 //
-// It returns the key lookup errors of keyring.Keyring, such as keyring.ErrNoKey and
+// It can return the key lookup errors of keyring.Keyring, such as keyring.ErrNoKey and
 // keyring.ErrClosed.
 func SealAudit(kr *keyring.Keyring, generation uint32, bind, body []byte) ([]byte, error) {
 	plain := salted(body)

@@ -32,8 +32,9 @@ func TestValueEncoding(t *testing.T) {
 	}
 }
 
-// The value's ciphertext is itself bound to its path. Even an attacker who has the vault's key and
-// rewraps the data key for another path cannot move the value there.
+// The AAD of the value's ciphertext includes the secret's path. As a result, an attacker cannot
+// move the value to another path, even by using the vault's key to rewrap the data key for that
+// path.
 func TestValueIsBoundWithoutItsDataKey(t *testing.T) {
 	var w keyring.WrappedKey
 	kr, err := keyring.Open(keyring.NewRoot(), 1, [16]byte{1}, func(string, uint32) (keyring.WrappedKey, error) {

@@ -9,9 +9,9 @@ import (
 
 const jsonMark = "#json:"
 
-// JSONMark returns the name of a field's JSON marker. The marker says that the field holds JSON,
-// such as the number 5432, instead of text. It is stored as an extra, empty field of the secret,
-// under a name that no real field can have.
+// JSONMark returns the name of the marker for a secret's field. A marker is an extra, empty field
+// in the secret. It indicates that the marked field holds JSON, such as the number 5432, instead of
+// text. No real field can have a marker's name.
 func JSONMark(field string) string { return jsonMark + field }
 
 // TakeJSONMarks removes the JSONMark entries from a value, and returns the sorted names of the
@@ -20,7 +20,8 @@ func TakeJSONMarks(value map[string]secret.Bytes) (fields []string) {
 	for entry := range value {
 		if field, ok := strings.CutPrefix(entry, jsonMark); ok {
 			delete(value, entry)
-			// skip a leftover marker whose field was removed when the secret was rotated
+			// A rotation can remove a field and leave its marker behind, so check that the field
+			// exists.
 			if _, exists := value[field]; exists {
 				fields = append(fields, field)
 			}

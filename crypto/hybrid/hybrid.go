@@ -84,8 +84,8 @@ func (k *Key) Open(sealed, info []byte) (secret.Bytes, error) {
 	return secret.New(plain), nil
 }
 
-// CheckPublic returns ErrPublicKey unless its argument is a valid MLKEM768-X25519 public key of
-// PublicSize bytes.
+// CheckPublic checks that its argument is a valid MLKEM768-X25519 public key of PublicSize bytes.
+// If it is not, CheckPublic returns ErrPublicKey.
 func CheckPublic(public []byte) error {
 	if _, err := hpke.MLKEM768X25519().NewPublicKey(public); err != nil {
 		return ErrPublicKey

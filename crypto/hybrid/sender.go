@@ -17,7 +17,8 @@ import (
 
 const messageKeySize = 32
 
-// Sender encrypts up to 2^32 messages to one public key (NIST SP 800-38D, section 8.3).
+// Sender encrypts a series of messages to one public key. One Sender may encrypt at most 2^32
+// messages (NIST SP 800-38D, section 8.3).
 type Sender struct {
 	encryptedKey []byte
 	aead         cipher.AEAD

@@ -28,9 +28,9 @@ type Algorithm struct {
 	fits func(crypto.PublicKey) bool
 }
 
-// algorithms returns all supported algorithms. Give a new entry a new Level, so that it is not used
-// until every cluster member supports it. Never change or remove an entry, because stored
-// checkpoints and logs depend on it.
+// algorithms returns all supported algorithms. When you add an entry, give it a new cluster feature
+// level (Level), so that the algorithm is not used until every member supports it. Never change or
+// remove an entry, because stored checkpoints and logs depend on it.
 func algorithms() []Algorithm {
 	return []Algorithm{
 		{

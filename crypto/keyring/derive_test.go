@@ -2,8 +2,8 @@ package keyring
 
 import "testing"
 
-// If Forget wipes a key between its lookup and its use, the key is all zeros. No subkey may be
-// derived from it.
+// If Forget wipes a key between its lookup and its use, the key is all zeros. The keyring must not
+// derive a subkey from the wiped key.
 func TestDeriveFromForgotten(t *testing.T) {
 	cluster := [16]byte{1}
 	var keys []WrappedKey

@@ -29,8 +29,8 @@ import (
 	"github.com/hizo/hizo/crypto/secret"
 )
 
-// These constants name the purposes of the cluster's keys. In addition, each vault has its own key,
-// whose purpose the Vault function returns.
+// These constants name the purposes of the cluster's keys. In addition, each vault has its own key.
+// The Vault function returns the purpose string for that key.
 const (
 	Audit       = "audit"       // key for the encrypted parts of audit records
 	AuditHPKE   = "audit-hpke"  // key pair with which a sealed node encrypts its audit records
@@ -55,8 +55,8 @@ var (
 	ErrNoKey = errors.New("no such key in the keyring")
 	// ErrClosed means that the keyring was closed, because the node was sealed.
 	ErrClosed = errors.New("the keyring is closed: the node is sealed")
-	// ErrOtherRoot means that a key is wrapped under a different generation of the root key than
-	// this keyring uses. That happens briefly during a root key rotation, while a node still has
+	// ErrOtherRoot means that a key was wrapped with one generation of the root key, but this
+	// keyring uses another. That happens briefly during a root key rotation, while a node still has
 	// the old keyring. ErrOtherRoot wraps ErrAuth.
 	ErrOtherRoot = fmt.Errorf("the keyring belongs to another generation of the root key: %w", ErrAuth)
 	// ErrMAC means that an object was modified, or was not created by this cluster.
@@ -65,8 +65,8 @@ var (
 	ErrPurpose = errors.New("unknown key purpose")
 )
 
-// CheckPurpose returns ErrPurpose unless purpose is one of this package's constants, or a result of
-// Vault for a name of 1 to 255 bytes.
+// CheckPurpose returns ErrPurpose if purpose is invalid. The valid purposes are this package's
+// constants, and Vault(name) for a name of 1 to 255 bytes.
 func CheckPurpose(purpose string) error {
 	switch purpose {
 	case Audit, AuditHPKE, MAC, Password, Fingerprint, CA, Gossip, Pipeline:
@@ -169,8 +169,8 @@ func (kr *Keyring) Cluster() [16]byte { return kr.cluster }
 // RootGeneration returns the generation of the root key that opened the keyring.
 func (kr *Keyring) RootGeneration() uint32 { return kr.rootGen }
 
-// Close wipes the keys. Calls that already have their key finish normally; later ones return
-// ErrClosed.
+// Close wipes the keys. Calls in progress that have already looked up their key finish normally.
+// Later calls return ErrClosed.
 func (kr *Keyring) Close() {
 	kr.mu.Lock()
 	defer kr.mu.Unlock()
@@ -340,8 +340,8 @@ func newKey(raw secret.Bytes) (*key, error) {
 		}
 		use.pool.New = func() any { return hmac.New(sha256.New, sub.Reveal()) }
 	}
-	// Derive the seed of the HPKE key pair now. The pair itself is created on first use, when the
-	// raw key may already have been wiped.
+	// Derive the seed of the HPKE key pair now. The pair itself is created only on first use, and
+	// by then the raw key may have been wiped.
 	seed, err := derive(raw, nil, "hizo/key/hpke/v1", 32)
 	if err != nil {
 		return nil, err
@@ -397,8 +397,8 @@ func (kr *Keyring) Derive(purpose string, generation uint32, label string, n int
 		if sub, ok, err := kr.deriveFrom(k, keyID{purpose, generation}, label, n); ok {
 			return sub, err
 		}
-		// Forget or Close wiped the key after kr.get returned it. Retry: kr.get either reloads the
-		// key or returns ErrClosed.
+		// Forget or Close wiped the key after kr.get returned it. Retry the loop. The next call to
+		// kr.get either reloads the key or returns ErrClosed.
 	}
 }
 

@@ -150,7 +150,8 @@ func TestPurposes(t *testing.T) {
 	}
 }
 
-// A wrapped key decrypts only with its own cluster, purpose and generations.
+// A wrapped key decrypts only with the cluster ID, purpose, key generation and root key generation
+// that it was wrapped with.
 func TestWrappedKeysAreBound(t *testing.T) {
 	root := keyring.NewRoot()
 	kr, _ := filled(t, root)

@@ -6,9 +6,9 @@ import (
 	"github.com/hizo/hizo/crypto/hybrid"
 )
 
-// PipelineKey returns the HPKE key pair for a pipeline's encrypted variables. The pair is derived
-// from the pipeline's random salt and a base key that all pipelines share. The vault and pipeline
-// names must not contain NUL. For errors, see Keyring.
+// PipelineKey returns the HPKE key pair for the encrypted variables of a CI pipeline. The pair is
+// derived from the pipeline's random salt and a base key that all pipelines share. The vault and
+// pipeline names must not contain NUL. For errors, see Keyring.
 func (kr *Keyring) PipelineKey(generation uint32, vault, pipeline string, salt []byte) (*hybrid.Key, error) {
 	// Names contain no NUL, so two pipelines never have the same label.
 	label := "pipeline/" + vault + "\x00" + pipeline + "\x00" + hex.EncodeToString(salt)

@@ -22,8 +22,8 @@ const RootSize = 32
 var ErrRoot = errors.New("not a root key")
 
 // Root is the root key, which encrypts all keys in the keyring. Unsealed nodes have it in memory.
-// It is stored as two encrypted copies. The nodes' Shamir shares unlock one copy, and the key
-// holders' shares unlock the other.
+// It is stored as two encrypted copies. The Shamir shares held by the nodes unlock one copy. The
+// shares held by people (the key holders) unlock the other.
 type Root struct{ key secret.Bytes }
 
 // RootID is a public fingerprint of a root key.
@@ -35,8 +35,8 @@ func (id RootID) String() string { return hex.EncodeToString(id[:]) }
 // NewRoot generates a random root key.
 func NewRoot() Root { return Root{key: secret.Random(RootSize)} }
 
-// RootFrom returns key as a root key, and takes ownership of it. It returns ErrRoot unless key has
-// RootSize bytes.
+// RootFrom returns key as a root key, and takes ownership of it. It returns ErrRoot if key is not
+// RootSize bytes long.
 func RootFrom(key secret.Bytes) (Root, error) {
 	if key.Len() != RootSize {
 		return Root{}, ErrRoot
@@ -73,8 +73,8 @@ func (r Root) ID() RootID {
 }
 
 // BackupMAC returns the 32-byte HMAC-SHA256 (RFC 2104) of a backup's digest. The MAC key is derived
-// from the given root key, so an attacker with an older root key can't forge the backup. It returns
-// ErrRoot if the root key is invalid.
+// from the given root key, so an attacker who knows only an older root key can't forge the MAC.
+// BackupMAC returns ErrRoot if the root key is invalid.
 func BackupMAC(root Root, cluster [16]byte, digest []byte) ([]byte, error) {
 	if !root.Valid() {
 		return nil, ErrRoot
@@ -156,9 +156,10 @@ func OpenForNodes(nodeSecret secret.Bytes, wrapped []byte, ctx Context) (Root, e
 	return RootFrom(secret.New(b))
 }
 
-// KeyHolderKey derives the key holders' HPKE key pair. The seed is the secret reconstructed from
-// their Shamir shares, and must have at least 32 bytes. The cluster stores the public key, so that
-// it can encrypt a new root key without asking for the shares.
+// KeyHolderKey derives the HPKE key pair of the key holders, the people who hold unseal shares. The
+// seed is the secret reconstructed from their Shamir shares, and must have at least 32 bytes. The
+// cluster stores the public key, so that it can encrypt a new root key without asking for the
+// shares.
 func KeyHolderKey(seed secret.Bytes) (*hybrid.Key, error) { return hybrid.DeriveKey(seed) }
 
 // SealForKeyHolders encrypts the root key with HPKE (RFC 9180) to the key holders' public key (see

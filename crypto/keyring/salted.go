@@ -11,15 +11,15 @@ import (
 
 // With random 96-bit nonces, one key may encrypt at most 2^32 messages (NIST SP 800-38D, section
 // 8.3). The audit key encrypts a record for every request, and would reach that limit within weeks.
-// Each Keyring therefore encrypts with its own subkey, derived with HKDF from a random salt. The
-// salt is stored in front of the ciphertext.
+// SealSalted therefore encrypts with a subkey, which each Keyring derives with HKDF from its own
+// random salt. The salt is stored in front of the ciphertext.
 const (
 	saltSize     = 16
 	saltMessages = 1 << 31 // maximum number of messages per salt
 	saltsKept    = 256     // number of subkeys cached for decryption
 )
 
-// salted derives subkeys from salts and caches them.
+// The `salted` type derives subkeys from salts, and caches the subkeys.
 type salted struct {
 	base secret.Bytes
 

@@ -39,8 +39,8 @@ const (
 )
 
 // MAC computes the HMAC-SHA-256 (RFC 2104) of a message inside the seal device, with one of the
-// seal's keys. The message must be shorter than 256 bytes. MAC returns 32 bytes, which the caller
-// wipes, or an error of the Seal.
+// seal's keys. The message must be shorter than 256 bytes. The result has 32 bytes, and the caller
+// must wipe it. Errors come from the Seal.
 type MAC func(message []byte) ([]byte, error)
 
 // WrapHMAC encrypts plaintext into a FormatHMAC record, which is OverheadHMAC bytes longer. It

@@ -64,7 +64,7 @@ func TestGoldenRecords(t *testing.T) {
 	}
 }
 
-// The IV is fixed, so no record key may be used twice.
+// The AES-GCM IV is fixed, so each ciphertext (record) must be encrypted under a different key.
 func TestEachRecordHasItsOwnKey(t *testing.T) {
 	mac, plaintext, tags := macWith([]byte("key")), make([]byte, seal.MaxPlaintext), map[string]bool{}
 	for range 10 {
@@ -87,7 +87,8 @@ func TestRecordErrors(t *testing.T) {
 		seal.ErrTooLarge) {
 		t.Errorf("too long: %v", err)
 	}
-	// a MAC that is too short, although 16 bytes would be a valid AES key
+	// This MAC function returns only 16 bytes. WrapHMAC must reject the result, even though 16
+	// bytes would be a valid AES key.
 	short := func([]byte) ([]byte, error) { return make([]byte, 16), nil }
 	if _, err := seal.WrapHMAC(short, seal.Local, nil, nil); !errors.As(err, new(*seal.UnsupportedError)) {
 		t.Errorf("a short HMAC: %v", err)

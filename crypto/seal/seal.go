@@ -38,8 +38,9 @@ type Handle string
 // Local is the handle of the key that encrypts a node's own small files (see WriteFile).
 const Local Handle = "local"
 
-// ShareHandle returns the name of the key that wraps the node's Shamir share. The `deal` argument
-// is the ID of the set of shares to which that share belongs.
+// ShareHandle returns the name of the key that encrypts the node's Shamir share. The `deal`
+// argument is the ID of the share set, that is, of the shares that were generated together with
+// this node's share.
 func ShareHandle(deal [8]byte) Handle { return Handle("share-" + hex.EncodeToString(deal[:])) }
 
 // Check returns ErrHandle if h is not a valid name.
@@ -78,7 +79,7 @@ var (
 		"no token with this label or serial number; check the configuration, and that the token is initialized")
 	// ErrExtractable means that the HSM would allow a key to be exported.
 	ErrExtractable = errors.New("the token has marked this key as extractable or not sensitive, so Hizo does not use it; initialize a new token for this node")
-	// ErrAmbiguous means that a token has two keys with one name, or that two tokens match the
+	// ErrAmbiguous means that a token has two keys with the same name, or that two tokens match the
 	// configuration.
 	ErrAmbiguous = errors.New("more than one match")
 	// ErrIdentity means that the HSM does not have the node's identity key. Either a different HSM
@@ -168,8 +169,8 @@ func (e *UnsupportedError) Error() string {
 // Unwrap returns e.Err.
 func (e *UnsupportedError) Unwrap() error { return e.Err }
 
-// EnsureKey creates a key unless it exists. It returns the errors of Seal.CreateKey except
-// ErrKeyExists.
+// EnsureKey creates the key named h if it does not exist yet. It returns the errors of
+// Seal.CreateKey, except ErrKeyExists.
 func EnsureKey(ctx context.Context, s Seal, h Handle) error {
 	if err := s.CreateKey(ctx, h); err != nil && !errors.Is(err, ErrKeyExists) {
 		return err
@@ -181,11 +182,11 @@ func fileAAD(name string) []byte { return aad.Tuple("hizo/seal/file/v1", []byte(
 
 // WriteFile encrypts the `record` bytes with the Local key, and atomically writes the result to
 // path with mode 0600. It creates the key if necessary. The `name` argument is authenticated with
-// the data, so that ReadFile detects swapped files. ReadFile can't detect an older version of the
-// same file.
+// the data, so that ReadFile detects a file that was swapped for another one. ReadFile can't detect
+// a rollback to an older version of the same file.
 //
-// It returns ErrTooLarge if the data is longer than MaxPlaintext, and passes on errors from the
-// seal and from durable.WriteFile.
+// WriteFile returns ErrTooLarge if the data is longer than MaxPlaintext. It also returns errors
+// from the seal and from durable.WriteFile.
 func WriteFile(ctx context.Context, s Seal, path, name string, record []byte) error {
 	if err := EnsureKey(ctx, s, Local); err != nil {
 		return fmt.Errorf("write %s: %w", path, err)
@@ -230,10 +231,12 @@ func ReadFile(ctx context.Context, s Seal, path, name string) ([]byte, error) {
 // maxSecretFile is the maximum size of PIN and key files, in bytes.
 const maxSecretFile = 4 << 20
 
-// ReadSecretFile reads a PIN or key of at most 4 MiB from a pipe, such as /dev/fd/3, or from a
-// private file. The caller wipes the result. A private file is a regular file that this user or
-// root owns, with no permissions for group or others. Any other file causes ErrPermissions. Errors
-// from package os, such as fs.ErrNotExist, are passed on.
+// ReadSecretFile reads a PIN or key of at most 4 MiB. The caller must wipe the result.
+//
+// The path must be a pipe, such as /dev/fd/3, or a private regular file. A file is private if this
+// user or root owns it, and it has no permissions for group or others. For any other file,
+// ReadSecretFile returns ErrPermissions. It also returns errors from package os, such as
+// fs.ErrNotExist.
 func ReadSecretFile(path string) (secret.Bytes, error) {
 	f, err := os.Open(path)
 	if err != nil {
@@ -281,8 +284,9 @@ func ReadSecretFile(path string) (secret.Bytes, error) {
 // ErrDigest means that an identity key was asked to sign something other than a SHA-256 digest.
 var ErrDigest = errors.New("identity keys sign SHA-256 digests only")
 
-// CheckDigest returns ErrDigest unless opts selects SHA-256 and the digest has 32 bytes. Every seal
-// calls it before signing, because HSMs handle other digest lengths inconsistently.
+// CheckDigest returns nil if opts selects SHA-256 and the digest has 32 bytes, and ErrDigest
+// otherwise. Every seal calls it before signing, because HSMs handle other digest lengths
+// inconsistently.
 func CheckDigest(digest []byte, opts crypto.SignerOpts) error {
 	if opts == nil || opts.HashFunc() != crypto.SHA256 || len(digest) != crypto.SHA256.Size() {
 		return ErrDigest

@@ -8,14 +8,14 @@ import (
 	"slices"
 )
 
-// maxSignatures is how many signatures a Signer requests from its device at once. It bounds the
-// goroutines that a hung device can hold, and the work that a slow device does for callers that
-// have given up.
+// maxSignatures is the maximum number of concurrent signing calls from a Signer to its device. The
+// limit bounds the number of goroutines that block on a hung device. It also bounds the work that a
+// slow device does for calls that were already canceled.
 const maxSignatures = 8
 
-// Signer makes signatures with an identity key cancelable. crypto.Signer takes no context, so a
-// direct call to a hung device blocks for the seal's whole timeout. Signer is safe for concurrent
-// use.
+// Signer wraps an identity key so that a context can cancel a signing call. crypto.Signer takes no
+// context, so a direct call to a hung device would block for the seal's whole timeout. Signer is
+// safe for concurrent use.
 type Signer struct {
 	key   crypto.Signer
 	slots chan struct{}

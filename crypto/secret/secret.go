@@ -21,8 +21,9 @@ const Redacted = "[redacted]"
 // Bytes refers to secret bytes. Copies of a Bytes share the memory, so wiping one wipes all. The
 // zero value is an empty secret.
 //
-// The data is stored as a *byte, not a slice, so that fmt can print only an address. This matters
-// when a Bytes is an unexported struct field, because fmt then bypasses the Bytes methods.
+// When a Bytes is an unexported struct field, fmt bypasses the Bytes methods and prints the raw
+// fields. The data is therefore stored as a *byte instead of a slice, so that fmt prints only an
+// address.
 type Bytes struct {
 	data *byte
 	n    int

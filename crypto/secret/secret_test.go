@@ -16,7 +16,8 @@ import (
 
 const canary = "canary-4711"
 
-// holder keeps secrets in unexported fields, whose methods fmt cannot call.
+// holder keeps secrets in unexported fields. Package fmt cannot call methods, such as Format, on
+// unexported fields.
 type holder struct {
 	Public  secret.Bytes
 	private secret.Bytes

@@ -20,8 +20,9 @@ var ErrRecipient = errors.New("not an age recipient (age1…): generate one with
 // about 2,000 characters.
 const maxRecipient = 8 << 10
 
-// ParseRecipient parses a key holder's age recipient ("age1…", https://c2sp.org/age). It returns
-// ErrRecipient unless text is one line of at most 8 KiB with exactly one recipient.
+// ParseRecipient parses a key holder's age recipient ("age1…", https://c2sp.org/age). The text must
+// be one line of at most 8 KiB with exactly one recipient. Otherwise ParseRecipient returns
+// ErrRecipient.
 func ParseRecipient(text string) (age.Recipient, error) {
 	if len(text) > maxRecipient || strings.ContainsAny(text, "\n\r") {
 		return nil, ErrRecipient
@@ -56,8 +57,8 @@ func (s Share) Encrypt(to age.Recipient) ([]byte, error) {
 	return out.Bytes(), nil
 }
 
-// Confirmation returns the 32-byte code with which a key holder proves that they can read the
-// share. It returns ErrFormat if the share is incomplete.
+// Confirmation returns a 32-byte code derived from the share. A key holder submits the code to
+// prove that they can read their share. Confirmation returns ErrFormat if the share is incomplete.
 func (s Share) Confirmation() ([]byte, error) {
 	b, err := s.MarshalBinary()
 	if err != nil {

@@ -22,7 +22,8 @@ const MaxCount = 64
 var (
 	// ErrOtherCluster means that a share belongs to another cluster.
 	ErrOtherCluster = errors.New("this share belongs to another cluster")
-	// ErrOtherSet means that a node's share was used as a key holder's, or vice versa.
+	// ErrOtherSet means that a node's share was given where a key holder's share was expected, or
+	// vice versa.
 	ErrOtherSet = errors.New("this share belongs to the other set: nodes and key holders have different shares")
 	// ErrOtherDeal means that a share belongs to an earlier or later set of Shamir shares than the
 	// expected one.
@@ -95,8 +96,8 @@ type Deal struct {
 // t argument is the threshold: any t shares reconstruct the secret, and fewer reveal nothing. The
 // caller wipes the secret and the shares.
 //
-// It returns ErrThreshold unless 1 ≤ t ≤ n ≤ MaxCount, and an error if the `set` argument is
-// neither NodeSet nor KeyHolderSet.
+// Split requires 1 ≤ t ≤ n ≤ MaxCount, and returns ErrThreshold otherwise. It also returns an error
+// if the `set` argument is neither NodeSet nor KeyHolderSet.
 func Split(cluster [16]byte, set Set, t, n int) (secret.Bytes, Deal, []Share, error) {
 	if !set.valid() {
 		return secret.Bytes{}, Deal{}, nil, fmt.Errorf("split: unknown set %d", set)

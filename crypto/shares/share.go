@@ -29,7 +29,7 @@ import (
 type Set uint8
 
 // There are two sets of shares. The cluster stores two encrypted copies of the root key, and each
-// set unlocks one of them.
+// set unlocks one copy.
 const (
 	NodeSet      Set = 1 // each voting node has a share, encrypted by the node's HSM
 	KeyHolderSet Set = 2 // each key holder has a share
@@ -131,8 +131,8 @@ func (s *Share) UnmarshalBinary(b []byte) error {
 		return ErrFormat
 	}
 	if err := group.Ristretto255.NewScalar().UnmarshalBinary(b[28:]); err != nil {
-		// reject values not reduced modulo the group order, so that each share has only one
-		// encoding
+		// The value is not reduced modulo the group order. Reject it, so that each share has only
+		// one encoding.
 		return ErrFormat
 	}
 	out.value = secret.Copy(b[28:])

@@ -90,8 +90,8 @@ func TestEverySubset(t *testing.T) {
 	}
 }
 
-// One share fewer than the threshold does not yield the secret, even for an attacker who lowers the
-// threshold and skips the commitment checks.
+// With one share fewer than the threshold, an attacker cannot recover the secret. That holds even
+// if the attacker lowers the stored threshold and skips the checks of the shares' hashes.
 func TestFewerSharesDontInterpolate(t *testing.T) {
 	s, deal, list := split(t, shares.KeyHolderSet, 3, 5)
 	deal.Threshold = 2
@@ -232,8 +232,8 @@ func TestText(t *testing.T) {
 	if !strings.HasPrefix(s, "hizoshare1") {
 		t.Errorf("begins with %.12s", s)
 	}
-	// Every single mistyped character, swap of adjacent characters and truncation is detected, and
-	// no error quotes the input or the correct text.
+	// ParseText must detect any single mistyped character, any swap of adjacent characters, and any
+	// truncation. Its errors must not quote the input or the correct text.
 	const charset = "qpzry9x8gf2tvdw0s3jn54khce6mua7l"
 	reject := func(what, typed string) {
 		t.Helper()
@@ -261,8 +261,8 @@ func TestText(t *testing.T) {
 	}
 	reject("longer", s+"q")
 	reject("huge", s+strings.Repeat("q", 1<<20))
-	// The older bech32 checksum (BIP 173) must be rejected, because it misses insertions before a
-	// final "p".
+	// A share with the older bech32 checksum (BIP 173) instead of bech32m must be rejected. The
+	// older checksum does not detect characters inserted before a final "p".
 	_, groups, err := bech32.DecodeNoLimit(s)
 	if err != nil {
 		t.Fatal(err)

@@ -10,8 +10,8 @@ import (
 // rest.
 const generatedMarker = "<!-- generated -->\n"
 
-// CheckPage fails the test unless the Markdown file at path ends with the line "<!-- generated -->"
-// followed by `want`. If `update` is true, it rewrites the text after that line instead.
+// CheckPage checks that the text after the line "<!-- generated -->" in the Markdown file at path
+// equals `want`. If `update` is true, CheckPage replaces that text with `want` instead.
 func CheckPage(t *testing.T, path, want string, update bool) {
 	t.Helper()
 	page, err := os.ReadFile(path)

@@ -23,11 +23,11 @@ import (
 // IsIntegration reports whether integration tests are enabled (HIZO_TEST_INTEGRATION).
 func IsIntegration() bool { return os.Getenv("HIZO_TEST_INTEGRATION") != "" }
 
-// Integration skips the test unless integration tests are enabled. The `needs` argument names the
+// Integration skips the test if integration tests are disabled. The `needs` argument names the
 // external programs that the test requires, such as "redis-server".
 //
-// If HIZO_TEST_SKIPPED names a directory, Integration creates an empty file there with the name of
-// the top-level test that it skips. CI runs these tests afterwards, without repeating the others.
+// If HIZO_TEST_SKIPPED names a directory, Integration records each skip there, as an empty file
+// named after the top-level test. CI later uses these files to run only the skipped tests.
 func Integration(t testing.TB, needs string) {
 	t.Helper()
 	if IsIntegration() {
@@ -56,9 +56,9 @@ func Size(small, full int) int {
 // busy and the test only has to detect a hang.
 func TimeLimit(d time.Duration) time.Duration { return d * time.Duration(Size(10, 1)) }
 
-// Missing skips the test because a program is not installed. The error must name the program. In
-// CI, or if integration tests are enabled, Missing fails the test instead, so that no test is
-// skipped unnoticed. It does nothing if err is nil.
+// Missing handles an error that reports that a required program is not installed. The error must
+// name the program. Normally, Missing skips the test. In CI, or if integration tests are enabled,
+// it fails the test instead, so that no test is skipped unnoticed. It does nothing if err is nil.
 func Missing(t testing.TB, err error) {
 	t.Helper()
 	switch {

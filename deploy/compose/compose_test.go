@@ -22,7 +22,8 @@ type fixture struct {
 	env []string
 }
 
-// newFixture prepares podman below build/compose, which keeps images for the next run.
+// newFixture sets up podman with its storage in build/compose. The directory keeps the images
+// between test runs.
 func newFixture(t *testing.T) *fixture {
 	if os.Getenv("HIZO_TEST_COMPOSE") == "" {
 		t.Skip("needs podman: run make e2e SUITE=compose")
@@ -62,8 +63,8 @@ func newFixture(t *testing.T) *fixture {
 	return w
 }
 
-// archive returns the path of the cached root file system of the base image. All clones share it,
-// and it expires after a month.
+// archive returns the path of a cached archive of the base image's root file system. All clones of
+// the repository share the cache, which expires after a month.
 func archive(t *testing.T) string {
 	cache, err := os.UserCacheDir()
 	if err != nil {
@@ -152,7 +153,8 @@ func (w *fixture) await(what string, ok func() error) {
 	}
 }
 
-// ready waits until a node can serve requests, using a stricter form of its health check.
+// ready waits until a node can serve requests. It runs `hizod health --ready`, which is stricter
+// than the container's health check.
 func (w *fixture) ready(node string) {
 	w.t.Helper()
 	w.await(node+" is ready", func() error {
@@ -215,8 +217,9 @@ func TestCluster(t *testing.T) {
 	w.confined()
 	stage("containers looked at")
 
-	// The restart policy restarts a dead leader, and the others unseal it. (podman kill would count
-	// as a deliberate stop.)
+	// The container's restart policy must restart a crashed leader, and the other nodes must unseal
+	// it. Kill the process directly, because podman treats `podman kill` as a deliberate stop and
+	// would not restart the container.
 	killed := w.leader()
 	before := w.run("podman", "inspect", "--format", "{{.State.Pid}}", w.container(killed))
 	w.run("kill", "-KILL", before)
@@ -250,7 +253,8 @@ func TestCluster(t *testing.T) {
 	stage("removed")
 }
 
-// image builds the base and the image, unless they are cached.
+// image builds the base image if it does not exist yet. It then builds the Hizo image, reusing any
+// cached layers.
 func (w *fixture) image(stage func(string, ...any)) {
 	w.t.Helper()
 	const base = "localhost/hizo-base:bookworm"
@@ -352,8 +356,8 @@ func (w *fixture) confined() {
 		if len(text) < 20 {
 			w.t.Errorf("%s: a PIN of %d characters", node, len(text))
 		}
-		// Even for root on the host, the volumes, the container's definition and its log must not
-		// reveal the PIN.
+		// The PIN must not appear in the volumes, the container's definition or the container's
+		// log. Root on the host can read all of them.
 		log, _ := w.try("sh", "-c", "podman logs "+id+" 2>&1")
 		for what, said := range map[string]string{
 			"its definition":  w.run("podman", "inspect", id),

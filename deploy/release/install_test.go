@@ -61,8 +61,8 @@ func newRelease(t *testing.T) (dir, url string) {
 	return dir, server.URL
 }
 
-// machine says which shell runs the script, what uname prints, and which tools exist besides the
-// basic ones.
+// machine describes a simulated machine for install.sh: the shell that runs the script, the output
+// of uname, and the tools that exist besides the basic ones.
 type machine struct{ shell, system, processor, tools string }
 
 var debian = machine{"dash", "Linux", "x86_64", "curl sha256sum"}

@@ -12,8 +12,8 @@ import (
 	"github.com/hizo/hizo/crypto/testenv"
 )
 
-// block returns the text of the first here-document of the deployment guide that is written to the named
-// file.
+// block returns the content that the deployment guide writes to the named file. It is the text of
+// the guide's first here-document for that file.
 func block(t *testing.T, readme, file string) string {
 	t.Helper()
 	_, rest, ok := strings.Cut(readme, "cat > "+file+" <<'END'\n")
@@ -74,8 +74,8 @@ func TestSecurity(t *testing.T) {
 	}
 }
 
-// TestVerify checks that systemd knows every setting of the unit, because it ignores unknown ones
-// with only a warning.
+// TestVerify checks that systemd recognizes every setting in the unit file. At run time, systemd
+// would only warn about an unknown setting and ignore it.
 func TestVerify(t *testing.T) {
 	testenv.Integration(t, "systemd-analyze")
 	unit, err := os.ReadFile("hizod.service")

@@ -66,8 +66,9 @@ func RequestID(ms int64, n uint64) (id [16]byte) {
 	return id
 }
 
-// Command returns a command that is marked as authorized. The command gets an audit record unless
-// its Kind.Unaudited is set, and a request ID unless its Kind.NoDedup is set.
+// Command returns a command that is marked as authorized. By default, the command has an audit
+// record and a request ID. Kind.Unaudited omits the audit record, and Kind.NoDedup omits the
+// request ID.
 func (b *Builder) Command(principal, action, resource string, body fsm.Body) fsm.Command {
 	c := fsm.Command{Principal: principal, Body: body}
 	kind := c.Kind()

@@ -6,8 +6,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// KeyHolders returns a fake set of key shares, one for each recipient. The confirmation code of key
-// holder i is KeyHolderCode(i).
+// KeyHolders returns a fake set of key holders' unseal shares, one for each recipient. Key holder i
+// confirms their share with the code KeyHolderCode(i).
 func KeyHolders(deal string, threshold int, recipients ...string) fsm.KeyHolderSet {
 	s := fsm.KeyHolderSet{
 		Deal: []byte(deal), Key: []byte("key"), Recipients: recipients, Threshold: threshold, MAC: []byte("mac"),

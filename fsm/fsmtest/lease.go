@@ -9,8 +9,8 @@ import (
 // LeaseID derives a lease ID or a role revision from a name.
 func LeaseID(name string) [16]byte { return [16]byte(HashOf(name)) }
 
-// LeaseRole returns a command that creates or updates a role whose leases last one hour and are
-// renewable up to four hours.
+// LeaseRole returns a command that creates or updates a role for leasing temporary database users.
+// The role's leases last one hour, and are renewable up to four hours.
 func (b *Builder) LeaseRole(vault, name, revision, target string) fsm.Command {
 	return b.Command("user/alice", "lease.role.put", vault+"/"+name, &fsm.LeaseRolePut{Role: fsm.LeaseRole{
 		Vault: vault, Name: name, Revision: LeaseID(revision), Target: "postgresql", Server: target, Limit: 1000,

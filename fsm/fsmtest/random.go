@@ -122,7 +122,8 @@ func (r *Random) workload() string { return workloads[r.rng.IntN(len(workloads))
 
 var workloads = []string{"v0/w0", "v0/w1", "v1/w2"}
 
-// team returns a random command that delegates a vault, or changes its roles or shares.
+// team returns a random command that delegates a vault, changes the vault's role bindings, or
+// changes what the vault shares with other vaults.
 func (r *Random) team(who, vault string) fsm.Command {
 	share := fsm.ShareName{Vault: vault, With: r.name("v", 3), Kind: fsm.ShareSecret, Name: r.name("p", 2)}
 	role := fsm.RoleBinding{

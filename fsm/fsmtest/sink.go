@@ -45,8 +45,9 @@ func (r *Random) sink(who string) fsm.Command {
 	return r.Command(who, "sink", name, bodies[r.rng.IntN(len(bodies))])
 }
 
-// prune returns the next of the four commands that prune the audit log up to the given size.
-// Randomly chosen commands would rarely occur in the required order.
+// prune returns the next command in the four-command sequence that prunes the audit log up to the
+// given size. It follows the sequence deliberately, because randomly chosen commands would rarely
+// occur in the required order.
 func (r *Random) prune(who string, size uint64) fsm.Command {
 	archive := fsm.Sink{Name: "archive", Kind: "file", Archive: true}
 	if _, ok := r.store.Sink(archive.Name); !ok {

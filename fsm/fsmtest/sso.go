@@ -7,8 +7,9 @@ import (
 )
 
 // SSOLogin returns a command body that logs a user in through single sign-on (SSO). The `ticket`
-// string is used as both the single-use login ticket and the new token. If `link` is the hash of a
-// one-time link, the command also binds the provider's subject ID to the user.
+// string is used as both the single-use login ticket and the new token. The optional `link`
+// argument is the hash of a one-time link. If it is set, the command also binds the provider's
+// subject ID to the user.
 func (b *Builder) SSOLogin(store *fsm.Store, user, subject, ticket string, link []byte) *fsm.SSOLogin {
 	p, _ := store.SSOProvider()
 	body := &fsm.SSOLogin{

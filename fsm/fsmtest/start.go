@@ -2,8 +2,8 @@ package fsmtest
 
 import "github.com/hizo/hizo/fsm"
 
-// StartWith turns a Login command into a Start command, which logs in and reads the given secrets.
-// The new command stores the login's token only if storeToken is set.
+// StartWith converts a Login command into a Start command. A Start command logs in and reads the
+// given secrets in one step. It stores the login's token only if storeToken is true.
 func StartWith(login fsm.Command, storeToken bool, refs ...fsm.Ref) fsm.Command {
 	body := &fsm.Start{Login: *login.Body.(*fsm.Login)}
 	body.Delivery.Injection.Refs = refs

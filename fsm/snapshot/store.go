@@ -34,8 +34,8 @@ type Options struct {
 	FS     vfs.FS
 	Logger *slog.Logger
 	Keep   int // number of snapshots to retain; 0 means 2
-	// Room returns an error if the disk cannot hold the given number of additional bytes. Room may
-	// be nil.
+	// Room, if not nil, checks for free disk space. It returns an error if the disk cannot hold
+	// `size` more bytes.
 	Room func(size int64) error
 	// Cluster returns the ID of this node's cluster, or false if it has none yet. Snapshots of
 	// other clusters are rejected.
@@ -73,8 +73,9 @@ type Meta struct {
 	Configuration      []byte
 	ConfigurationIndex uint64
 	Number             int
-	// RestoreID is the value of fsm.Position.RestoreID when the snapshot was taken. For a snapshot
-	// received from another node, it is the value that restoring the snapshot will set.
+	// RestoreID is the value that fsm.Position.RestoreID had when the snapshot was taken. For a
+	// snapshot received from another node, it is the value that Position.RestoreID will have after
+	// the snapshot is restored.
 	RestoreID uint64
 	// Database is the name of the database from which the snapshot was taken. It is empty for a
 	// snapshot received from another node. Snapshots of the same database share sstables, whose
@@ -91,8 +92,8 @@ const (
 )
 
 // Open opens the snapshots in opts.Dir, and removes unfinished ones. It returns the file system's
-// errors. A damaged snapshot is also an error, because skipping it could leave a gap between the
-// state and the Raft log.
+// errors. It also returns an error for a damaged snapshot. Ignoring such a snapshot could leave a
+// gap between the state and the start of the Raft log.
 func Open(opts Options) (*Store, error) {
 	s := &Store{
 		cluster: opts.Cluster, fs: opts.FS, dir: opts.Dir, log: opts.Logger, keep: opts.Keep, room: opts.Room,
@@ -186,12 +187,12 @@ func (s *Store) RemoveOlder() {
 	s.reap(1)
 }
 
-// Transferred returns how many reads and writes of snapshot streams there have been. It never
+// Transferred returns the total number of Read and Write calls on snapshot streams so far. It never
 // blocks.
 func (s *Store) Transferred() uint64 { return s.transferred.Load() }
 
-// reap removes all but the newest `keep` snapshots. It skips snapshots that are being read. The
-// caller must hold mu, except during Open.
+// reap removes all but the newest `keep` snapshots. It skips snapshots that are being read. Every
+// caller except Open must hold mu.
 func (s *Store) reap(keep int) {
 	kept := s.stored[:0]
 	for i, snap := range s.stored {
@@ -306,8 +307,8 @@ func (s *Store) Create(version raft.SnapshotVersion, index, term uint64, configu
 	return k, nil
 }
 
-// Checksums returns the sstable checksums recorded by earlier snapshots of the same database.
-// Sstables are immutable, so they need not be read again.
+// Checksums returns a function that looks up the sstable checksums that earlier snapshots of the
+// given database recorded. Sstables are immutable, so a known checksum need not be computed again.
 func (s *Store) Checksums(database string) Checksums {
 	sums := map[string]File{}
 	s.mu.Lock()
@@ -456,8 +457,8 @@ func (k *Sink) finish() error {
 	return k.snaps.publish(k)
 }
 
-// Cancel discards the snapshot, unless the sink is already closed. It returns the file system's
-// error.
+// Cancel discards the snapshot. It does nothing if the sink is already closed. It returns any error
+// from the file system.
 func (k *Sink) Cancel() error {
 	if k.closed {
 		return nil

@@ -118,8 +118,9 @@ func BenchmarkPage(b *testing.B) {
 		*browsers, before))
 }
 
-// benchSession logs a new user in with a login link. It avoids a password login, because the
-// process would keep the freed Argon2 memory, and that would hide how much memory the pages use.
+// benchSession creates a user and logs the user in with a login link. It does not use a password,
+// because the server would retain the memory that Argon2 allocated. That memory would distort the
+// measurement of how much the pages use.
 func benchSession(b *testing.B, c *Cluster, user string) *http.Cookie {
 	c.Hizo(b, "user", "create", user, "--no-password")
 	for _, role := range allRoles {

@@ -9,8 +9,9 @@ import (
 	"time"
 )
 
-// canaryIn fails the test unless the canary text appears in exactly the wanted locations of a tab.
-// The page must also have no database, cache or service worker.
+// canaryIn checks where a browser tab holds the canary text, a unique secret value. The text must
+// appear in all of the `want` locations and nowhere else. The page must also have no database,
+// cache or service worker.
 func canaryIn(p *Page, when, canary string, want ...string) {
 	p.t.Helper()
 	p.Until("true")

@@ -29,7 +29,8 @@ import (
 
 var full = flag.Bool("full", false, "also run the long tests")
 
-// Full skips a long test unless the -full flag is set. `make e2e SUITE=web` sets the flag.
+// Full marks a long test. It skips the test if the -full flag is not set. `make e2e SUITE=web` sets
+// the flag.
 func Full(t testing.TB) {
 	if !*full {
 		t.Skip("a long test: make e2e SUITE=web")

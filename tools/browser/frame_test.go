@@ -42,8 +42,8 @@ func TestARowArrivesAndNothingMoves(t *testing.T) {
 	}
 }
 
-// This tests the hardest case: the change is committed, but the leader dies before the browser gets
-// the response.
+// This tests the hardest failover case: the form's change is committed, but the leader dies before
+// the browser gets the response.
 func TestAFormAndAStreamSurviveTheLeader(t *testing.T) {
 	c := Shared(t)
 	c.Hizo(t, "vault", "create", "survivor")
@@ -69,7 +69,7 @@ func TestAFormAndAStreamSurviveTheLeader(t *testing.T) {
 	c.KillLeader(t)
 	p.Eval(`lose()`, nil)
 	p.Until(`!!document.querySelector("#set .result .good")`)
-	// fails if the form took effect twice
+	// This check-and-set expects version 2, so it fails if the form submission was applied twice.
 	c.HizoIn(t, "three", "secret", "put", "survivor/db", "password=-", "--cas", "2")
 	p.Until(`!!document.querySelector('#versions [data-key="3"]')`)
 	if got := p.read(`document.querySelector("#reveal [name=reason]").value + document.querySelector("#set [name=value]").value`); got != "half a thought" {

@@ -15,10 +15,12 @@ import (
 	"time"
 )
 
-// turnOnHTTPS gives each node in turn a certificate, as docs/operate/web-ui.md describes, and returns a TLS
-// configuration that trusts the certificates. Afterward the web UI is reached at n1's address,
-// because the load balancer of `hizod dev` exits once all of its original node processes have been
-// replaced.
+// turnOnHTTPS installs a web UI certificate on the nodes one at a time, as docs/operate/web-ui.md
+// describes. It returns a TLS configuration that trusts the certificates.
+//
+// Afterward, tests reach the web UI at n1's address instead of through the load balancer of `hizod
+// dev`. Installing a certificate restarts the node, and `hizod dev` exits once all of its original
+// node processes are gone.
 func turnOnHTTPS(t testing.TB, c *Cluster) *tls.Config {
 	company, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	must(t, err)

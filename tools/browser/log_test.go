@@ -14,7 +14,8 @@ import (
 	"testing"
 )
 
-// auditorState returns a state file that names all three members.
+// auditorState runs `hizo audit verify` until the verifier's state file lists all three cluster
+// members as signers. It returns the path of that file.
 func auditorState(t *testing.T, c *Cluster) string {
 	t.Helper()
 	state := t.TempDir() + "/state.json"

@@ -224,8 +224,8 @@ func (p *Page) HTML() string { return p.read("document.documentElement.outerHTML
 // URL returns the tab's current URL.
 func (p *Page) URL() string { return p.read("location.href") }
 
-// waitForLoad waits for the page load, if any, that the last click, key press or navigation
-// started.
+// waitForLoad waits until the page has finished loading, if the last click, key press or navigation
+// started a page load.
 func (p *Page) waitForLoad() {
 	p.t.Helper()
 	p.await(func() error {
@@ -293,8 +293,8 @@ func (p *Page) Click(name string) {
 	p.waitForLoad()
 }
 
-// AtMostClicks fails the test if there were more clicks than the given limit. Clicks are counted
-// since the login, or since the previous call of AtMostClicks.
+// AtMostClicks fails the test if the page got more than `most` clicks. Clicks are counted since the
+// login, or since the previous call of AtMostClicks.
 func (p *Page) AtMostClicks(most int) {
 	p.t.Helper()
 	if p.clicks > most {

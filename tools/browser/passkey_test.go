@@ -80,8 +80,8 @@ func TestLifeOfAPasskey(t *testing.T) {
 	}))
 }
 
-// cookieAtOtherAPIs tries the session cookie's token on the JSON API and the Vault API, and returns
-// the token.
+// cookieAtOtherAPIs takes the token from the web UI's session cookie, and tries to use it with the
+// JSON API and the Vault-compatible API. It returns the token.
 func cookieAtOtherAPIs(t *testing.T, c *Cluster, p *Page) string {
 	var jar struct {
 		Cookies []struct {

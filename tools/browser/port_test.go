@@ -23,8 +23,9 @@ func TestTheLinkOfHizodDevLogsInOnce(t *testing.T) {
 	}
 }
 
-// A site on another port of the same host is the harder case, because the browser sends the session
-// cookie with that site's requests.
+// Another site may link to the web UI, but must not be able to do anything else with it. The test
+// includes a site on another port of the same host. That is the harder case, because the browser
+// sends the session cookie with that site's requests.
 func TestOtherSitesCanOnlyLink(t *testing.T) {
 	c := Shared(t)
 	other := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {

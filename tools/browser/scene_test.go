@@ -15,7 +15,8 @@ import (
 	"time"
 )
 
-// scene names the test data that gives every screen something to show.
+// scene holds the names of a set of test objects, which are chosen so that every screen of the web
+// UI has data to show.
 type scene struct {
 	vault, secret, workload string
 	reason, claim, run      string // free-form text fields
@@ -26,14 +27,15 @@ const sceneValue = "value-that-no-screen-shows"
 
 var allRoles = []string{"SecurityEngineer", "PipelineOwner", "Operator", "Auditor"}
 
-// sceneScreen is the URL of one screen, with the roles that may see it. An empty list means every
-// user.
+// sceneScreen describes one screen of the web UI: its URL path, and the roles that may see it. If
+// `roles` is empty, every user may see the screen.
 type sceneScreen struct {
 	name, path, roles string
 }
 
-// stage creates a secret with a rotation and a pipeline. It also starts a job that logs in through
-// an identity provider, is denied once, and runs until the test ends.
+// stage creates the scene's test data: a secret with a rotation, and a pipeline. It also starts a
+// job that logs in through an identity provider, has one request denied, and runs until the test
+// ends.
 func (s scene) stage(t *testing.T, c *Cluster) []sceneScreen {
 	secret, pipeline := s.vault+"/"+s.secret, s.vault+"/"+s.workload
 	c.Hizo(t, "vault", "create", s.vault)
@@ -80,8 +82,8 @@ func (s scene) stage(t *testing.T, c *Cluster) []sceneScreen {
 	}
 }
 
-// trust makes the cluster trust a new identity provider, and returns the file with a token of the
-// workload.
+// trust makes the cluster trust a new identity provider. It returns the path of a file that holds a
+// token from that provider for the scene's workload.
 func (s scene) trust(t *testing.T, c *Cluster) string {
 	public, private, err := ed25519.GenerateKey(nil)
 	must(t, err)
@@ -104,7 +106,8 @@ func (s scene) trust(t *testing.T, c *Cluster) string {
 	return token
 }
 
-// visit loads a screen, waits for the first event of its stream, and returns the status.
+// visit loads a screen, waits for the first event on the screen's live update stream, and returns
+// the page's HTTP status.
 func (s sceneScreen) visit(p *Page) (status int) {
 	p.t.Helper()
 	p.Go(s.path)

@@ -8,8 +8,9 @@ import (
 	"testing"
 )
 
-// hostileMarkup would break out of an HTML attribute or element if it were not escaped. Names can't
-// contain markup, so the most hostile name is one that looks like a link.
+// hostileMarkup would break out of an HTML attribute or element if it were not escaped. hostilePath
+// is used for object names, which can't contain markup. The most dangerous valid name is one that
+// looks like a link.
 const (
 	hostileMarkup = `"'></textarea></title><b data-planted>{{.}}&lt;</b><img src=x onerror=planted()>`
 	hostilePath   = "javascript:planted=1,aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa"

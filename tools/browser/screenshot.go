@@ -25,8 +25,8 @@ func (p *Page) SetViewport(width int, scheme string) {
 }
 
 // Screenshot takes screenshots at two widths in both color schemes. With the -pictures flag, it
-// writes them to docs/web. If the SHOTS environment variable names a directory, it writes them
-// there as PNG files.
+// writes them to docs/web. If the SHOTS environment variable names a directory, it writes them to
+// that directory as PNG files.
 func (p *Page) Screenshot(name string) {
 	p.t.Helper()
 	dirs := map[string]string{}

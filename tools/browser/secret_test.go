@@ -8,8 +8,8 @@ import (
 	"testing"
 )
 
-// project is a vault with the secret db (password, username) and the pipeline train, whose workload
-// has the vault's name.
+// project is a test vault that contains the secret "db" and the pipeline "train". The secret has
+// the fields password and username. The pipeline's workload has the same name as the vault.
 type project struct {
 	*Cluster
 	t                              *testing.T

@@ -30,14 +30,15 @@ import (
 type provider struct {
 	*storage.Storage
 	url string
-	// remembers holds the user who is logged in without a login form. The example server itself has
-	// no such feature.
+	// remembers, if set, names a user whom the provider logs in without showing a login form, as if
+	// the user had a session. The example server itself has no such feature.
 	remembers atomic.Pointer[string]
 	withholds atomic.Bool // whether to display the callback URL instead of redirecting to it
 	redeemed  atomic.Int64
 }
 
-// everybody is a user store in which every name has an account, with that name as its subject.
+// everybody is a fake user store in which every user name has an account. The account's OIDC
+// subject is the user name.
 type everybody struct{}
 
 func (everybody) GetUserByID(id string) *storage.User {

@@ -46,8 +46,9 @@ func main() {
 	check(json.Unmarshal([]byte(os.Args[2]), &settings))
 	config := factory.CreateDefaultConfig()
 	if c, ok := config.(*webhookeventreceiver.Config); ok {
-		// Set the webhook receiver's own settings directly. Unmarshal decodes only its HTTP server
-		// settings, because the receiver is built against a newer HTTP library than it expects.
+		// Set the webhook receiver's own settings directly. The Unmarshal call below decodes only
+		// the receiver's HTTP server settings, because this program builds the receiver with a
+		// newer HTTP library than the receiver expects.
 		c.Path, c.SplitLogsAtJSONBoundary, c.ReadTimeout, c.WriteTimeout = "/", true, "10s", "10s"
 	}
 	check(confmap.NewFromStringMap(settings).Unmarshal(config))

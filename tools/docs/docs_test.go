@@ -81,7 +81,8 @@ func TestEveryPageIsInTheNavigationAndTheIndex(t *testing.T) {
 
 var notInAnchor = regexp.MustCompile(`[^\pL\pN _-]`)
 
-// hasAnchor reports whether a page has a heading with this anchor, as forges derive it.
+// hasAnchor reports whether a page has a heading with the given anchor. It derives anchors from
+// headings in the same way as code hosting sites do.
 func hasAnchor(page, anchor string) bool {
 	return slices.ContainsFunc(heading.FindAllStringSubmatch(prose(page), -1), func(h []string) bool {
 		return strings.ReplaceAll(notInAnchor.ReplaceAllString(strings.ToLower(h[1]), ""), " ", "-") == anchor
@@ -107,7 +108,7 @@ func TestLinks(t *testing.T) {
 	}
 }
 
-// Messages, comments and scripts name pages too.
+// Every documentation page that is mentioned in a message, a comment or a script must exist.
 func TestNamedPagesExist(t *testing.T) {
 	named := regexp.MustCompile(`\bdocs/[a-z/-]+\.md\b`)
 	for name, text := range read(t, `\.(go|py|sh|mk|md|proto|html|yaml|service|conf)$|^Makefile$`) {
@@ -139,7 +140,8 @@ func TestSearchTermsAreProminent(t *testing.T) {
 	}
 }
 
-// standardTerms maps words that readers would not search for to the terms of the field.
+// standardTerms maps nonstandard words, which the documentation must avoid, to the standard terms
+// that readers would search for. The keys are regular expressions.
 var standardTerms = map[string]string{
 	`strangers?`: "unauthenticated client", `crowds?`: "flood", `doors?`: "login page", `makers?`: "vendor, creator",
 	`on record`: "audited", `for good`: "permanently", `may not`: "is not allowed to", `the lead`: "leadership",
@@ -149,11 +151,12 @@ var standardTerms = map[string]string{
 	`(older|earlier) releases?`: "nothing: docs describe the present",
 }
 
-// foreignPhrases are the words of other systems, which pages and messages may quote.
+// foreignPhrases matches text that is exempt from standardTerms, because it comes from other
+// systems: "connection refused", and the targets of Markdown links.
 var foreignPhrases = regexp.MustCompile(`(?i)connection refused|\]\([^)]*\)`)
 
-// userTexts returns what users read, by file: the pages, the web UI, and the string literals with
-// several words in both programs and the Python package.
+// userTexts returns all user-facing text, keyed by file. This covers the documentation pages and
+// the web UI. It also covers the multi-word string literals in hizo, hizod and the Python package.
 func userTexts(t *testing.T) map[string]string {
 	texts := read(t, `\.md$|^api/web/templates/`)
 	delete(texts, "deploy/demo/data/LICENSE.md")
@@ -201,7 +204,8 @@ func TestTroubleshootingQuotesRealMessages(t *testing.T) {
 	}
 	const name = "docs/operate/troubleshooting.md"
 	for _, h := range regexp.MustCompile(`(?m)^### (.*)$`).FindAllStringSubmatch(read(t, name)[name], -1) {
-		// One message comes from Go's standard library.
+		// Exempt one message that is not in this repository, because it comes from Go's standard
+		// library.
 		if !strings.Contains(messages.String(), h[1]) && h[1] != "certificate signed by unknown authority" {
 			t.Errorf("no message contains %q", h[1])
 		}

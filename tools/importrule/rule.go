@@ -23,7 +23,8 @@ const direction = "cmd, chaos → api → cluster → fsm, transport → crypto"
 var independent = []string{"api/service", "cmd/hizo/internal/command"}
 
 // restricted maps an import path to the only directories that may import that package or its
-// subpackages. For packages of this module, the restriction does not apply to test files.
+// subpackages. If the restricted package belongs to this module, test files may import it from
+// anywhere.
 var restricted = map[string][]string{
 	// These imports need cgo, and the hizo CLI is built without cgo.
 	"C":                               {"crypto/seal/pkcs11"},
@@ -36,8 +37,8 @@ var restricted = map[string][]string{
 	"go.opentelemetry.io": {"api/observe", "cluster/sink"},
 }
 
-// The package named by the `client` constant (the CLI) must not import any package under
-// serverOnly, directly or indirectly.
+// The hizo CLI (the `client` package) must not import any package under serverOnly, directly or
+// indirectly.
 const (
 	client     = "cmd/hizo"
 	serverOnly = "github.com/prometheus"
@@ -115,14 +116,14 @@ func violation(dir string, test bool, imported string) string {
 	return ""
 }
 
-// outbound is the only package of the product that may build an HTTP client. It limits the size of
-// responses and the number of concurrent requests.
+// outbound is the only package of the product that may create an HTTP client. That package limits
+// the size of responses and the number of concurrent requests.
 const outbound = "transport/outbound"
 
 const minio = "github.com/minio/minio-go/v7"
 
-// httpClients lists, by import path, the names that give an HTTP client without those limits. A nil
-// list stands for all names of the package.
+// httpClients lists the identifiers that provide an HTTP client without the limits of package
+// outbound. The map key is the import path. A nil list means all identifiers of that package.
 var httpClients = map[string][]string{
 	"net/http": {
 		"Client", "Transport", "DefaultClient", "DefaultTransport", "Get", "Head", "Post", "PostForm",
@@ -136,8 +137,8 @@ var httpClients = map[string][]string{
 	"go.opentelemetry.io/otel/exporters/otlp/otlptrace/otlptracehttp": nil,
 }
 
-// dialers lists, by import path, the names that open a connection without the rules for forward
-// proxies in package outbound.
+// dialers lists the identifiers that open a network connection directly, bypassing the forward
+// proxy rules of package outbound. The map key is the import path.
 var dialers = map[string][]string{
 	"net":                        {"Dial", "DialTCP", "DialTimeout", "Dialer"},
 	"crypto/tls":                 {"Dial", "DialWithDialer", "Dialer"},
@@ -145,8 +146,7 @@ var dialers = map[string][]string{
 	"github.com/go-ldap/ldap/v3": {"Dial", "DialTLS", "DialURL"},
 }
 
-// ownDialers lists the files that may use dialers. It enumerates all kinds of connection that never
-// use a forward proxy.
+// ownDialers lists the files that may use the identifiers in `dialers`.
 var ownDialers = []string{
 	// between nodes
 	"transport/network.go", "transport/clients.go", "cluster/internal/membership/join.go",
@@ -161,8 +161,9 @@ var ownDialers = []string{
 	"api/client/conn.go",
 }
 
-// outboundViolations returns the places where a non-test file uses one of httpClients or dialers, or
-// configures the S3 client without a transport. The filename is relative to the module's root.
+// outboundViolations returns the positions at which a non-test file bypasses package outbound. A
+// violation is a use of an identifier in httpClients or dialers, or an S3 client that is configured
+// without a transport. The filename is relative to the module's root.
 func outboundViolations(filename string, file *ast.File) (found []token.Pos) {
 	dir := path.Dir(filename)
 	if dir == outbound || within(dir, "chaos") || isTestKit(dir) {
@@ -215,7 +216,7 @@ const (
 
 // oversized lists the packages that may exceed the size limits. Do not add to this list. Splitting
 // package fsm would require exporting functions that write to the replicated state. Package
-// api/gate is not split so that it can be reviewed as a whole.
+// api/gate stays in one piece so that it can be reviewed as a whole.
 var oversized = []string{"fsm", "api/gate"}
 
 // size is the amount of hand-written source in a package.

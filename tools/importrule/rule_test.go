@@ -77,7 +77,7 @@ func TestViolation(t *testing.T) {
 	}
 }
 
-// tree writes files below a temporary root.
+// tree writes the given files into a new temporary directory, and returns that directory.
 func tree(t *testing.T, files map[string]string) (root string) {
 	t.Helper()
 	root = t.TempDir()

@@ -13,8 +13,9 @@ import (
 
 var envReference = regexp.MustCompile(`\$\(([A-Za-z_][A-Za-z0-9_]*)\)`)
 
-// CheckReferences returns a pod's dangling references to volumes, ConfigMap keys, ports and
-// variables. The `claims` argument lists the volumes that a StatefulSet creates for the pod.
+// CheckReferences returns a message for each reference in a pod to a volume, ConfigMap key, port or
+// variable that does not exist. The `claims` argument lists the volumes that a StatefulSet creates
+// for the pod.
 func (o *Objects) CheckReferences(name string, pod corev1.PodSpec, claims []corev1.PersistentVolumeClaim) []string {
 	var bad []string
 	say := func(format string, args ...any) { bad = append(bad, name+": "+fmt.Sprintf(format, args...)) }

@@ -7,13 +7,13 @@ import (
 )
 
 // Budget limits the CPU time that unauthenticated clients can use, with one leaky bucket per client
-// network. CPU time spent on a client is added to its network's debt, which drains over time. A
-// network cannot start new work while its debt exceeds the `credit` field. Networks in
-// KnownNetworks, from which a client has recently authenticated, are exempt.
+// network. CPU time spent on a client is added to the network's bucket, whose level is called the
+// network's debt. A network cannot start new work while its debt exceeds the `credit` field.
+// Networks from which a client has recently authenticated (KnownNetworks) are exempt.
 //
-// Debts drain at a total rate of 1/80 of a CPU core. All networks with a debt share this rate
-// equally, with a guaranteed minimum for each (minShare). A few attackers together therefore get no
-// more CPU time than one attacker.
+// All debts together drain at the rate of 1/80 of a CPU core. The networks that have a debt share
+// this rate equally, with a guaranteed minimum for each (minShare). A few attackers together
+// therefore get no more CPU time than one attacker.
 type Budget struct {
 	credit time.Duration
 	known  *KnownNetworks
@@ -30,8 +30,8 @@ type debt struct {
 
 const (
 	totalShare = 80 // all unauthenticated networks together get 1/80 of a CPU core
-	// Each network gets at least 1/500 of a CPU core. That is enough for one health check on a new
-	// connection every 2 seconds.
+	// minShare sets the minimum CPU rate of each network, which is 1/minShare of a core. That is
+	// enough for one health check on a new connection every 2 seconds.
 	minShare    = 500
 	maxDebts    = 8192
 	settleEvery = 100 * time.Millisecond
@@ -47,10 +47,10 @@ func NewBudget(credit time.Duration, known *KnownNetworks) *Budget {
 // Allows reports whether the client at addr has enough CPU budget left to start new work.
 func (b *Budget) Allows(addr netip.Addr) bool { return b.charge(addr, 0) < b.credit }
 
-// Charge adds CPU time to a client's debt, and reports whether the client's work in progress may
-// continue. That work may continue until the debt is twice the limit for starting new work. Without
-// this margin, many legitimate clients behind one address could all start to log in, and none would
-// finish.
+// Charge adds CPU time to the debt of the client's network, and reports whether the client's work
+// in progress may continue. Starting new work requires a debt below b.credit, but running work may
+// continue up to twice that debt. Without this margin, many legitimate clients behind one address
+// could all start to log in, and none would finish.
 func (b *Budget) Charge(addr netip.Addr, cost time.Duration) bool {
 	return b.charge(addr, cost) < 2*b.credit
 }
@@ -74,8 +74,9 @@ func (b *Budget) charge(addr netip.Addr, cost time.Duration) (highest time.Durat
 			d.Duration += cost / 2
 		}
 		d.Duration = min(d.Duration, 3*b.credit) // cap the debt, so that a network is served again soon after an attack
-		// If the table of debts is full, new networks are not charged. Charging them to one shared
-		// entry would let an attacker lock out all new clients by filling the table.
+		// If the table of debts is full, do not charge a network that is not in the table yet.
+		// Charging all such networks to one shared entry would let an attacker lock out all new
+		// clients by filling the table.
 		if cost > 0 && (listed || len(b.debts) < maxDebts) {
 			b.debts[k] = d
 		}
@@ -84,7 +85,8 @@ func (b *Budget) charge(addr netip.Addr, cost time.Duration) (highest time.Durat
 	return highest
 }
 
-// settle reduces the debts according to the elapsed time.
+// settle drains the leaky buckets: it reduces each network's debt according to the time elapsed
+// since the last call.
 func (b *Budget) settle() {
 	passed := time.Since(b.settled)
 	if passed < settleEvery {

@@ -122,8 +122,8 @@ func TestBytesAreCharged(t *testing.T) {
 	}
 }
 
-// Many addresses, each within its own rate, can't exhaust the overall limit for a client that makes
-// few attempts.
+// Many addresses, each within its own rate limit, together put pressure on the overall limit. A
+// client that makes few login attempts must still be allowed.
 func TestTotalKeepsRoomForQuietClients(t *testing.T) {
 	now := time.Now()
 	l := NewLimiter(LimiterConfig{
@@ -140,8 +140,8 @@ func TestTotalKeepsRoomForQuietClients(t *testing.T) {
 	}
 }
 
-// Password guessing from one /48 does not lock other networks out of the account, and guessing from
-// many networks does not lock out a known network.
+// Password guessing from one /48 must not lock other networks out of the account. Guessing from
+// many networks must not lock out a network from which a client has recently logged in.
 func TestGuessesDoNotLockOutTheOwner(t *testing.T) {
 	now, known := time.Now(), NewKnownNetworks(nil)
 	office := netip.MustParseAddr("198.51.100.1")

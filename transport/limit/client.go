@@ -12,10 +12,13 @@ import (
 	"time"
 )
 
-// Client identifies who a limit applies to. It holds one principal, a group and one of its
-// principals, or the networks that contain the client's address, widest first. An IPv4 client has
-// one entry, its address. An IPv6 client has three, because it may own a whole /48, /56 or /64
-// network.
+// Client identifies who a limit applies to. It is a list of keys, from the broadest to the most
+// specific.
+//
+// For an authenticated caller, the list is either one principal, or a group followed by a principal
+// in that group. Otherwise it holds the networks that contain the caller's address. An IPv4 client
+// has one key, its address. An IPv6 client has three keys, for its /48, /56 and /64 networks,
+// because it may own any of them entirely.
 type Client []Key
 
 // Key identifies a principal, or one of the nested networks of a Client.
@@ -38,7 +41,8 @@ func (k Key) String() string {
 // Principal returns the Client for an authenticated principal, regardless of its address.
 func Principal(name string) Client { return Client{{Name: name}} }
 
-// Network returns the Client for an IP address. All clients without an address count as one client.
+// Network returns the Client for an IP address. All callers without a valid address are treated as
+// the same client.
 func Network(addr netip.Addr) Client {
 	addr = addr.Unmap().WithZone("")
 	if !addr.Is6() {

@@ -38,9 +38,10 @@ func (b *Budget) Listener(l net.Listener, rejected func(netip.Addr)) net.Listene
 	return &chargingListener{Listener: l, budget: b, rejected: rejected}
 }
 
-// One in sampleOneIn over-budget connections may still send sampleBytes bytes, enough for a TLS
-// handshake and one call. This lets a legitimate client log in, and so become exempt from the
-// budget, even if an attacker behind the same address has exhausted the budget.
+// One of every sampleOneIn connections from a network that is over its CPU budget is still
+// accepted. That connection may send sampleBytes bytes, enough for a TLS handshake and one call. A
+// legitimate client can thus log in even if an attacker behind the same address has exhausted the
+// budget. After the login, the address is exempt from the budget.
 const (
 	sampleOneIn = 64
 	sampleBytes = 6 << 10
@@ -112,8 +113,8 @@ func (c *chargedConn) Read(p []byte) (int, error) {
 }
 
 // Hold acquires a slot for a connection, and keeps the slot until the connection is closed. If no
-// slot is available, or another client later evicts the slot, Hold closes the connection and calls
-// `rejected` with the client's address.
+// slot is available, Hold closes the connection and calls `rejected` with the client's address. The
+// same happens if the slot is later evicted to make room for another client.
 func (p *Slots) Hold(conn net.Conn, rejected func(netip.Addr)) (net.Conn, bool) {
 	addr := AddrOf(conn.RemoteAddr())
 	slot, ok := p.Take(addr, func() {

@@ -6,9 +6,9 @@ import (
 	"time"
 )
 
-// Pacer keeps many goroutines from becoming runnable at once, which would delay Raft heartbeats
-// because Go's scheduler has no priorities. In each round of the scheduler, a Pacer lets one
-// goroutine per CPU proceed, in order of arrival. On an idle node, the wait takes a few
+// Pacer keeps many goroutines from becoming runnable at once. Go's scheduler has no priorities, so
+// such a burst would delay Raft heartbeats. In each round of the scheduler, a Pacer lets one
+// waiting goroutine per CPU proceed, in order of arrival. On an idle node, the wait takes a few
 // microseconds.
 type Pacer struct {
 	passing chan struct{}
@@ -18,7 +18,7 @@ type Pacer struct {
 // NewPacer returns a Pacer for the CPUs that this process may use.
 func NewPacer() *Pacer { return &Pacer{passing: make(chan struct{}, runtime.GOMAXPROCS(0))} }
 
-// Wait returns when it is the caller's turn to use the CPU. It does nothing on a nil Pacer.
+// Wait blocks until the Pacer lets the calling goroutine proceed. It does nothing on a nil Pacer.
 func (p *Pacer) Wait() {
 	if p == nil {
 		return
@@ -34,11 +34,13 @@ func (p *Pacer) pass() {
 	<-p.passing
 }
 
-// backlogPerCPU is how many waiting goroutines per CPU count as a backlog.
+// backlogPerCPU is the threshold for AfterBacklog. The Pacer has a backlog if more than this many
+// goroutines per CPU are waiting.
 const backlogPerCPU = 16
 
-// AfterBacklog calls f once few goroutines wait for the Pacer, or after about two seconds. It does
-// not block.
+// AfterBacklog calls f as soon as the Pacer has no backlog of waiting goroutines (see
+// backlogPerCPU), or after about two seconds at the latest. It does not block while the backlog
+// lasts.
 func (p *Pacer) AfterBacklog(f func()) {
 	behind := func() bool { return p != nil && p.waiting.Load() > int64(backlogPerCPU*cap(p.passing)) }
 	if !behind() {

@@ -6,18 +6,18 @@ import (
 	"sync"
 )
 
-// Pool shares a fixed capacity fairly among clients. While capacity is free, each client gets what
-// it asks for. When the pool is full, the client that holds the most capacity can lose a slot to a
-// client that holds less.
+// Pool shares a fixed capacity fairly among clients. Each allocation is a Slot. While capacity is
+// free, each client gets what it asks for. When the pool is full, a client that holds little can
+// evict a slot of the client that holds the most.
 //
-// This rule applies at each level of nested IPv6 networks. The owner of a /48 therefore counts as
-// one client, however many addresses it uses.
+// This rule applies at each level of nested IPv6 networks. The owner of a /48 is therefore treated
+// as one client, however many addresses it uses.
 type Pool struct {
 	size int
 	each int // maximum capacity that one client may hold
-	// turnover lets a new client evict the oldest slot when all clients hold the same number of
-	// slots. It is meant for short calls, where only an attacker holds a slot for long enough to be
-	// evicted.
+	// turnover, if true, lets a new client evict the oldest slot even when all clients hold equally
+	// many slots. It is meant for pools of short calls. In such a pool, only an attacker holds a
+	// slot long enough to be evicted this way.
 	turnover bool
 
 	mu    sync.Mutex
@@ -55,8 +55,8 @@ func (p *Pool) Take(who Client, size int, end func()) (*Slot, bool) {
 	return p.TakeWithin(0, who, size, end)
 }
 
-// Share returns the given percentage of the pool's capacity, and at least 1. For 0, it returns the
-// limit per client.
+// Share returns the given percentage of the pool's capacity, but at least 1. If percent is 0, it
+// returns the pool's default limit per client instead.
 func (p *Pool) Share(percent int) int {
 	if percent == 0 {
 		return p.each
@@ -64,7 +64,8 @@ func (p *Pool) Share(percent int) int {
 	return max(1, int(int64(p.size)*int64(percent)/100))
 }
 
-// TakeWithin is like Take, but limits all clients with the same first key to Share(percent).
+// TakeWithin is like Take, but replaces the limit per client with Share(percent). The limit applies
+// jointly to all clients that have the same top-level group or network as who (who[0]).
 func (p *Pool) TakeWithin(percent int, who Client, size int, end func()) (*Slot, bool) {
 	most := p.Share(percent)
 	var ended []*Slot
@@ -122,8 +123,9 @@ func (p *Pool) Used() int {
 	return p.root.used
 }
 
-// UsedBy returns the capacity that all clients with the same first key hold. For a principal, that
-// includes what it holds as a member of groups.
+// UsedBy returns the total capacity held by all clients that have the same top-level group, network
+// or principal as who (who[0]). For a principal, the total includes the capacity that it holds as a
+// member of groups.
 func (p *Pool) UsedBy(who Client) int {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -160,8 +162,9 @@ func (p *Slot) remove() {
 	p.group = nil
 }
 
-// victim returns a slot that the given client may evict, taken from the subgroup that holds the
-// most capacity. It returns nil if that subgroup would then hold less than the client.
+// victim chooses a slot to evict, so that the client `who` can get `size` units. The slot comes
+// from the subgroup that holds the most capacity. victim returns nil if the eviction would leave
+// that subgroup with less capacity than `who`.
 func (g *group) victim(who Client, size int) *Slot {
 	for len(who) > 0 {
 		own, most := g.members[who[0]], g.largest()

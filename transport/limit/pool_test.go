@@ -70,7 +70,8 @@ func TestOneOwnerOfManyNetworks(t *testing.T) {
 	if sum != 50 || other() != 50 {
 		t.Errorf("the owner of the /48 has %d, another client %d", sum, other())
 	}
-	// Within the /48, the first /56 holds almost all slots. Another /56 still gets its fair share.
+	// Within the /48, the first /56 holds almost all slots. Another /56 in the same /48 must still
+	// get its fair share.
 	if neighbor := takes(p, Network(addr("2001:db8:1:ff00::1")), 10); neighbor() != 10 || other() != 50 {
 		t.Errorf("a neighbor has %d of 10, the other client %d", neighbor(), other())
 	}

@@ -8,7 +8,8 @@ import (
 
 // Queue admits a fixed number of clients at a time, and makes the others wait. A free slot goes to
 // the waiting network that holds the fewest slots. Ties go to the network that has waited longest.
-// Within a network, clients are admitted in order of arrival. An IPv6 /48 counts as one network.
+// Within a network, clients are admitted in order of arrival. An IPv6 /48 is treated as one
+// network.
 //
 // A Queue does not limit the number of waiting clients. It is safe for concurrent use.
 type Queue struct {
@@ -16,7 +17,8 @@ type Queue struct {
 	free     int
 	networks map[Key]*queuedNetwork // networks that hold a slot or wait for one
 	order    queueOrder             // networks that wait
-	// counter that breaks ties between networks that hold the same number of slots
+	// turns is a sequence counter that orders networks by waiting time. It breaks ties between
+	// networks that hold the same number of slots.
 	turns   uint64
 	waiting int
 }
@@ -29,7 +31,8 @@ type queuedNetwork struct {
 	index   int // position in Queue.order; valid while the network has waiting clients
 }
 
-// Ticket is one client's position in a Queue, and later its slot.
+// Ticket represents one client in a Queue. It holds the client's position while the client waits,
+// and the client's slot once it is admitted.
 type Ticket struct {
 	queue    *Queue
 	network  *queuedNetwork // nil after Leave
@@ -74,7 +77,8 @@ func (q *Queue) Waiting() int {
 // Admitted returns a channel that is closed when the client gets its slot.
 func (t *Ticket) Admitted() <-chan struct{} { return t.admitted }
 
-// Leave frees the ticket's slot, or takes it out of the queue. It may be called more than once.
+// Leave frees the ticket's slot if the client was admitted. Otherwise it removes the client from
+// the queue. It may be called more than once.
 func (t *Ticket) Leave() {
 	q := t.queue
 	q.mu.Lock()

@@ -32,22 +32,23 @@ func (r Rate) half() Rate { return Rate{Every: 2 * r.Every, Burst: (r.Burst + 1)
 
 // LimiterConfig configures a Limiter. Zero values take the defaults.
 type LimiterConfig struct {
-	// Address limits the attempts per IPv4 address or IPv6 /64. For clients outside KnownNetworks,
-	// the enclosing IPv6 /56 and /48 are also limited, to twice this rate.
+	// Address limits the requests, such as login attempts, per IPv4 address or IPv6 /64. For
+	// clients outside KnownNetworks, the enclosing IPv6 /56 and /48 are also limited, to twice this
+	// rate.
 	Address Rate
 	Pair    Rate // limits the attempts on one account from one address
-	// Account limits the attempts per account. Attempts from KnownNetworks and from other networks
-	// are counted separately. The rate is higher than the `Pair` field's, so that one address
-	// cannot use up an account's attempts.
+	// Account limits the login attempts per account. Attempts from KnownNetworks and from other
+	// networks are counted separately. This rate is higher than the Pair rate, so that a single
+	// address cannot exhaust an account's limit.
 	Account Rate
 	Total   Rate // limits all attempts together; half of the rate is reserved for KnownNetworks
 	Entries int  // maximum entries in each table of token buckets
 	Now     func() time.Time
 }
 
-// Defaults of a LimiterConfig. A user who mistypes a password is never rate-limited, even during a
-// brute-force attack on the same account. An attacker can try 8,640 passwords a day on one account
-// from one address, and 86,400 from many addresses.
+// These are the default rates of a LimiterConfig. With them, a user who mistypes a password is
+// never rate-limited, even during a brute-force attack on the same account. An attacker can try
+// 8,640 passwords a day on one account from one address, and 86,400 from many addresses.
 var (
 	defaultAddress = Rate{Every: 500 * time.Millisecond, Burst: 30}
 	defaultPair    = Rate{Every: 10 * time.Second, Burst: 10}
@@ -57,10 +58,10 @@ var (
 
 const defaultEntries = 8192
 
-// LimitedBy names the limit that rejected an attempt.
+// LimitedBy names the rate limit that rejected a request.
 type LimitedBy string
 
-// The limits that can reject an attempt.
+// These are the rate limits that can reject a request.
 const (
 	ByAddress LimitedBy = "address"
 	ByPair    LimitedBy = "account at an address"
@@ -68,7 +69,7 @@ const (
 	ByTotal   LimitedBy = "total"
 )
 
-// Verdict is a Limiter's decision on one attempt.
+// Verdict is a Limiter's decision on one request, such as a login attempt.
 type Verdict struct {
 	OK         bool
 	By         LimitedBy
@@ -78,19 +79,19 @@ type Verdict struct {
 	// may still be rejected.
 	Backoff time.Duration
 
-	// the per-network and overall buckets that the attempt took a token from; used by
-	// Limiter.Refund
+	// charged lists the per-network and overall token buckets from which the request took a token.
+	// Limiter.Refund returns those tokens.
 	charged []*rate.Limiter
 }
 
-// Flood summarizes attempts that a rate limit rejected. Each Flood is logged as one audit record.
+// Flood summarizes requests that a rate limit rejected. Each Flood is logged as one audit record.
 type Flood struct {
 	By    LimitedBy
 	Key   string // the network or account that was limited; "" if the summary covers many of them
 	Count uint64
 	First time.Time
 	Last  time.Time
-	// Sources are the last few networks that the attempts came from, oldest first.
+	// Sources lists the last few networks from which the rejected requests came, oldest first.
 	Sources []string
 }
 
@@ -196,8 +197,8 @@ func (l *Limiter) Allow(addr netip.Addr, account string) Verdict {
 		}
 	}
 	// Many networks together could exhaust the overall limit while each stays within its own rate.
-	// So once the overall bucket is half empty, a much lower per-network rate applies. That saves
-	// the remaining tokens for networks that make few attempts.
+	// So once the overall bucket is half empty, apply a much lower per-network rate. The remaining
+	// tokens then go to networks that send few requests.
 	if !isKnown && total.bucket.TokensAt(now) < float64(total.bucket.Burst())/2 {
 		if v := take(&l.underPressure, who[0].String(), ByTotal); !v.OK {
 			return v
@@ -205,8 +206,9 @@ func (l *Limiter) Allow(addr netip.Addr, account string) Verdict {
 	}
 	if account != "" && total.bucket.TokensAt(now) >= 1 {
 		// Keep an attacker who guesses passwords from locking out the account's owner. The account
-		// has separate buckets for known networks (those with a recent login) and for all others.
-		// Outside known networks, the limit per account and address applies to the whole network.
+		// has one token bucket for known networks (those with a recent login), and another for all
+		// other networks. For an unknown network, the Pair limit applies to the client's widest
+		// network instead of its single address.
 		at, among := who[0].String(), ""
 		if isKnown {
 			at, among = source, "known"
@@ -227,7 +229,8 @@ func (l *Limiter) Allow(addr netip.Addr, account string) Verdict {
 // Tokens taken from the account's buckets are not returned.
 func (l *Limiter) Refund(v Verdict) {
 	for _, bucket := range v.charged {
-		// adds one token; any excess over the burst size is dropped at the next use
+		// Taking -1 tokens adds one token. If the bucket then exceeds its burst size, the excess is
+		// dropped at its next use.
 		bucket.AllowN(l.now(), -1)
 	}
 }
@@ -284,8 +287,8 @@ func (e *entry) take(by LimitedBy, source string, now time.Time) Verdict {
 	}
 	e.rejected.add(Flood{Count: 1, First: now, Last: now, Sources: []string{source}})
 	wait := e.timeUntil(1, now)
-	// Spread out retries only for per-address buckets. In a bucket that many addresses share,
-	// spreading would let an attacker increase every client's backoff.
+	// Stagger the retry times only for per-address buckets. If many addresses share the bucket,
+	// staggering would let an attacker increase the backoff of every client.
 	if by != ByAddress {
 		return Verdict{By: by, RetryAfter: wait, Backoff: wait}
 	}
@@ -297,8 +300,9 @@ func (e *entry) take(by LimitedBy, source string, now time.Time) Verdict {
 	return Verdict{By: by, RetryAfter: wait, Backoff: backoff}
 }
 
-// maxBackoff caps Verdict.Backoff, which otherwise grows with each rejected client. Many rejected
-// clients never retry, so waiting longer for them would be pointless.
+// maxBackoff caps Verdict.Backoff. To stagger retries, each rejected client is told to retry after
+// the previously rejected ones. Many of those clients never retry, so an unbounded backoff would
+// make the others wait needlessly.
 const maxBackoff = 10 * time.Second
 
 // timeUntil returns how long it takes until the bucket holds n tokens.

@@ -181,8 +181,9 @@ func TestFloodIsOneCount(t *testing.T) {
 	}
 }
 
-// The test uses a million distinct names. The tables must stay within their size limit, and every
-// rejected attempt must be counted. No client may get a fresh bucket because its entry was evicted.
+// The test makes login attempts for a million distinct account names. The tables of token buckets
+// must stay within their size limit, and every rejected attempt must be counted. Evicting an entry
+// must never give a client a fresh, full bucket.
 func TestMemoryIsBounded(t *testing.T) {
 	const entries = 100
 	l, k := newLimiter(LimiterConfig{Address: roomy, Account: account, Total: roomy, Entries: entries})
@@ -246,7 +247,8 @@ func TestIdleEntryIsEvictedFirst(t *testing.T) {
 	}
 }
 
-// Evicting an entry loses its key, but not its count of rejected attempts.
+// When a token bucket is evicted from the table, its key is lost. Its count of rejected attempts
+// must still be reported.
 func TestEvictedFloodsAreCounted(t *testing.T) {
 	l, k := newLimiter(LimiterConfig{Address: roomy, Account: account, Total: roomy, Entries: 1})
 	attempts(l, 7, home, user("alice"))

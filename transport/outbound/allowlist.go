@@ -26,7 +26,8 @@ type Allowlist struct {
 	Entries      []string // results of ParseEntry
 }
 
-// Prefixes of the entries that are not network destinations.
+// These prefixes mark the Allowlist entries that name a rotation command or an ID token audience
+// instead of a network destination.
 const (
 	Command  = "command:"
 	Audience = "audience:"
@@ -95,20 +96,21 @@ var localNetworks = func() (all []netip.Prefix) {
 	return all
 }()
 
-// IsLocal reports whether an address can lead to the local host, its link or a cloud metadata
-// service.
+// IsLocal reports whether an address can reach the local host, the link-local network or a cloud
+// metadata service.
 func IsLocal(ip netip.Addr) bool {
 	ip = ip.Unmap().WithZone("")
 	return slices.ContainsFunc(localNetworks, func(p netip.Prefix) bool { return p.Contains(ip) })
 }
 
-// NotAllowedError means that an Allowlist lacks entries.
+// NotAllowedError means that a vault's Allowlist does not allow a destination.
 type NotAllowedError struct {
 	Vault   string
 	Missing []string // results of ParseEntry; empty if no entry could allow the destination
 }
 
-// Error names the command that adds the entries.
+// Error returns a message that includes the CLI command for adding the missing entries to the
+// allowlist.
 func (e *NotAllowedError) Error() string {
 	if len(e.Missing) == 0 {
 		return "the allowlist of vault " + e.Vault + " allows only valid host names, addresses and commands"
@@ -130,10 +132,12 @@ func (l Allowlist) has(destination string) bool {
 	return err == nil && slices.Contains(l.Entries, entry)
 }
 
-// hasServer is like has, but does not take command:80 for a host named "command".
+// hasServer reports whether the list has an entry for the server at address (HOST:PORT). Unlike the
+// `has` method, it does not treat the entry "command:80" as port 80 on a host named "command".
 func (l Allowlist) hasServer(address string) bool { return isNetworkEntry(address) && l.has(address) }
 
-// checkIP checks one of the IP addresses that address (HOST:PORT) resolves to.
+// checkIP checks whether the list allows a connection to ip, which is one of the IP addresses that
+// address (HOST:PORT) resolves to.
 func (l Allowlist) checkIP(address string, ip netip.Addr) error {
 	if l.Unrestricted {
 		return nil
@@ -149,15 +153,16 @@ func (l Allowlist) checkIP(address string, ip netip.Addr) error {
 		return nil
 	case !l.hasServer(address):
 		return l.lacks(address)
-	// The team may control the DNS records of its host name.
+	// Reject a listed host name that resolves to a local address, except for localhost itself. The
+	// vault's team may control the name's DNS records, and could point them at this host.
 	case IsLocal(ip) && !(ip.IsLoopback() && strings.EqualFold(host, "localhost")):
 		return l.lacks(resolved)
 	}
 	return nil
 }
 
-// mayAllow reports whether address (HOST:PORT) is allowed if it resolves to a suitable IP address.
-// Other names are not looked up.
+// mayAllow reports whether the list could allow address (HOST:PORT), depending on the IP address
+// that the host resolves to. If it returns false, the caller skips the DNS lookup.
 func (l Allowlist) mayAllow(address string) bool {
 	_, port, _ := net.SplitHostPort(address)
 	return l.Unrestricted || l.hasServer(address) || slices.ContainsFunc(l.Entries, func(entry string) bool {
@@ -167,7 +172,8 @@ func (l Allowlist) mayAllow(address string) bool {
 	})
 }
 
-// resolve returns the first allowed IP address of address (HOST:PORT), with the port.
+// resolve looks up the host of address (HOST:PORT), and returns the first IP address that the list
+// allows, in the form IP:PORT.
 func (l Allowlist) resolve(ctx context.Context, address string) (string, error) {
 	if host, port, err := net.SplitHostPort(address); err == nil && l.mayAllow(address) {
 		for _, ip := range lookup(ctx, host) {
@@ -179,9 +185,9 @@ func (l Allowlist) resolve(ctx context.Context, address string) (string, error) 
 	return "", l.lacks(address)
 }
 
-// Check returns a *NotAllowedError unless the list allows all destinations. Each is HOST:PORT,
-// command:NAME or audience:NAME. A host that is not listed by name is looked up, for up to 3 s. The
-// result of a lookup can change, so Dial checks each connection again.
+// Check returns nil if the list allows all destinations, and a *NotAllowedError otherwise. Each
+// destination is HOST:PORT, command:NAME or audience:NAME. If a host is not listed by name, Check
+// resolves it, with a timeout of 3 s. DNS results can change, so Dial checks each connection again.
 func (l Allowlist) Check(ctx context.Context, destinations ...string) error {
 	var missing []string
 	for _, d := range destinations {
@@ -209,8 +215,9 @@ func (l Allowlist) Check(ctx context.Context, destinations ...string) error {
 type allowlistKey struct{}
 
 // WithAllowlist returns a context in which Dial, Guarded and Transport open only the connections
-// that l allows. It replaces an earlier list. A Transport with Config.KeepAlive must not be shared
-// among lists, because it reuses connections.
+// that l allows. l replaces any list that ctx already has. Do not use one Transport with different
+// lists if Config.KeepAlive is set. It would reuse connections without checking them against the
+// current list.
 func WithAllowlist(ctx context.Context, l Allowlist) context.Context {
 	return context.WithValue(ctx, allowlistKey{}, l)
 }
@@ -224,5 +231,5 @@ func AllowlistOf(ctx context.Context) Allowlist {
 }
 
 // MaxDestinations is the maximum number of servers in one rotation or lease role of a delegated
-// vault. Each connection can take a few MiB of the leader's memory.
+// vault. The limit exists because each connection can use a few MiB of the leader's memory.
 const MaxDestinations = 32

@@ -24,15 +24,17 @@ import (
 )
 
 // Route names the environment variable that selects the forward proxy of a connection. The
-// lowercase form of a variable takes precedence, as in curl and Python. Its value is
+// lowercase form of a variable takes precedence, as in curl and Python. The variable's value is
 // [SCHEME://][USER:PASSWORD@]HOST[:PORT], with the scheme http (the default), https, socks5 or
 // socks5h.
 //
-// A connection that is not encrypted and may carry a credential must use Direct.
+// An unencrypted connection that may carry a credential must use Direct, because a proxy could read
+// the credential.
 type Route string
 
-// The routes. There is no fallback from one to another. Database clients ignore HTTPS_PROXY, so
-// few sites list their databases in NO_PROXY.
+// These are the routes. If a route's variable is not set, it does not fall back to another
+// variable. In particular, database connections must not use HTTPS_PROXY. Other database clients
+// ignore that variable, so few sites list their databases in NO_PROXY.
 const (
 	Direct   Route = ""
 	HTTPS    Route = "HTTPS_PROXY" // HTTP and gRPC over TLS
@@ -40,7 +42,8 @@ const (
 	Public   Route = "HTTP_PROXY"  // HTTP and gRPC without TLS, if they carry no credential
 )
 
-// IfTLS returns r, or Direct if config is nil, which means that the connection is not encrypted.
+// IfTLS returns r for a connection that uses TLS. If config is nil, the connection is not
+// encrypted, and IfTLS returns Direct.
 func (r Route) IfTLS(config *tls.Config) Route {
 	if config == nil {
 		return Direct
@@ -50,15 +53,18 @@ func (r Route) IfTLS(config *tls.Config) Route {
 
 var (
 	hostName = regexp.MustCompile(`^[\w.-]+$`)
-	// localName matches localhost (RFC 6761, section 6.3), and numeric hosts such as 127.1 and
-	// 0x7f000001. Go does not parse those as IP addresses, but a proxy's resolver may (inet_aton).
+	// localName matches host names that a proxy could resolve to its own host. These are localhost
+	// (RFC 6761, section 6.3), and numeric hosts such as 127.1 and 0x7f000001. Go does not parse
+	// the numeric forms as IP addresses, but a proxy's resolver may (inet_aton).
 	localName = regexp.MustCompile(`(?i)(^|\.)(localhost|\d+|0x[\da-f]*)\.?$`)
 )
 
-// For returns r if a connection to address (HOST:PORT) uses a proxy, and Direct otherwise.
-// Loopback addresses and the hosts in NO_PROXY use none. NO_PROXY has the syntax of package
-// httpproxy, and is compared with the host as given. A caller that resolves names itself must
-// therefore call For with the name.
+// For returns r if a connection to address (HOST:PORT) should use r's proxy, and Direct otherwise.
+// Loopback addresses and the hosts in NO_PROXY are reached directly. NO_PROXY has the syntax of
+// package httpproxy.
+//
+// For does not resolve the host before comparing it with NO_PROXY. A caller that resolves names
+// itself must therefore pass the name, not the IP address.
 func (r Route) For(address string) Route {
 	host, _, err := net.SplitHostPort(address)
 	if r == Direct || err != nil || getenv(string(r)) == "" {
@@ -79,13 +85,15 @@ func getenv(name string) string { return cmp.Or(os.Getenv(strings.ToLower(name))
 
 var proxyPorts = map[string]string{"http": "80", "https": "443", "socks5": "1080", "socks5h": "1080"}
 
-// proxyURL parses the route's variable. The result has a port.
+// proxyURL parses the proxy URL in the route's environment variable. The returned URL always
+// includes a port.
 func (r Route) proxyURL() (*url.URL, error) {
 	text := strings.TrimSpace(getenv(string(r)))
 	if !strings.Contains(text, "://") {
 		text = "http://" + text
 	}
-	// A path, query or fragment is probably the rest of a password, so the error quotes nothing.
+	// Reject a URL with a path, query or fragment. That part is probably the rest of a password
+	// with unescaped characters, so the error must not quote the URL.
 	u, err := url.Parse(strings.TrimSuffix(text, "/"))
 	if err != nil || proxyPorts[u.Scheme] == "" || u.Hostname() == "" || u.Path+u.RawQuery+u.Fragment != "" {
 		return nil, &ProxyError{r, "write its URL as http://USER:PASSWORD@HOST:PORT, with the password percent-encoded"}
@@ -94,28 +102,31 @@ func (r Route) proxyURL() (*url.URL, error) {
 	return u, nil
 }
 
-// ProxyError means that a forward proxy has not opened a connection. It contains neither the
-// proxy's password nor text that the proxy has sent.
+// ProxyError means that a connection through a forward proxy could not be opened. The error
+// contains neither the proxy's password nor any text that the proxy sent.
 type ProxyError struct {
 	route Route
 	cause string
 }
 
-// Error names the variable, the cause and the next step.
+// Error returns a message with the proxy's environment variable, the cause of the failure, and a
+// hint on how to bypass the proxy.
 func (e *ProxyError) Error() string {
 	return fmt.Sprintf("the proxy in %s failed: %s; to connect directly, add the host to NO_PROXY", e.route, e.cause)
 }
 
-// DialFunc opens a TCP connection to address (HOST:PORT), through the route's proxy if Route.For
-// selects it. A failure of the proxy is a *net.OpError that wraps a *ProxyError.
+// DialFunc opens a TCP connection to address (HOST:PORT). It connects through the route's proxy, or
+// directly if Route.For returns Direct for the address. If the proxy fails, the error is a
+// *net.OpError that wraps a *ProxyError.
 type DialFunc func(ctx context.Context, route Route, address string) (net.Conn, error)
 
-// Dial is the DialFunc that allows all addresses in the context's Allowlist.
+// Dial is the default DialFunc. It connects to any address that the context's Allowlist allows.
 func Dial(ctx context.Context, route Route, address string) (net.Conn, error) {
 	return dial(ctx, route, address, nil)
 }
 
-// dial opens a connection that both the context's Allowlist and `guard`, which may be nil, allow.
+// dial opens a connection if both the context's Allowlist and the `guard` function allow the
+// address. `guard` may be nil.
 func dial(
 	ctx context.Context, route Route, address string, guard func(context.Context, netip.Addr) error,
 ) (net.Conn, error) {
@@ -147,7 +158,9 @@ func dial(
 	}
 	to := address
 	if !list.Unrestricted && !list.hasServer(address) {
-		// Only the IP address is allowed, so the proxy must not resolve the name again.
+		// The allowlist allows this server by IP address, not by name. Resolve the name here and
+		// give the proxy the checked IP address, because the proxy could resolve the name
+		// differently.
 		var err error
 		if to, err = list.resolve(ctx, address); err != nil {
 			return fail(err)
@@ -174,11 +187,13 @@ func Redial(ctx context.Context, remote net.Addr) (net.Conn, error) {
 	return Dial(ctx, to.route, remote.String())
 }
 
-// KeepName is a resolver that returns the host itself. It is for drivers that resolve a name before
-// they dial: a proxy must get the name.
+// KeepName is a resolver function that returns the host name unresolved. Use it with database
+// drivers that would otherwise resolve the name before dialing. A forward proxy needs the name, not
+// an IP address.
 func KeepName(_ context.Context, host string) ([]string, error) { return []string{host}, nil }
 
-// lookupTimeout is short, because DNS queries for outside names may hang behind a proxy.
+// lookupTimeout is the timeout for DNS lookups. It is short, because in a network that uses a
+// proxy, queries for external names may hang.
 const lookupTimeout = 3 * time.Second
 
 // lookup returns the IP addresses of a host, or none if the lookup fails.
@@ -192,10 +207,10 @@ func lookup(ctx context.Context, host string) []netip.Addr {
 // Guarded returns a DialFunc like Dial that connects only to IP addresses for which check returns
 // nil. It protects against server-side request forgery (SSRF). The proxy's address is not checked.
 //
-// A direct connection checks the address that it is about to dial, so DNS rebinding has no effect.
-// A proxy resolves the name itself. In that case all addresses that this host finds for the name
-// are checked. A name without any is passed on, because many networks resolve outside names only at
-// the proxy.
+// A direct connection checks the IP address that it is about to dial, so DNS rebinding has no
+// effect. With a proxy, the proxy resolves the name. The DialFunc then checks all IP addresses to
+// which the name resolves locally. If the name does not resolve locally, it is passed to the proxy
+// unchecked, because in many networks only the proxy can resolve external names.
 func Guarded(check func(context.Context, netip.Addr) error) DialFunc {
 	return func(ctx context.Context, route Route, address string) (net.Conn, error) {
 		return dial(ctx, route, address, check)
@@ -218,8 +233,9 @@ type tunnelAddr struct {
 func (tunnelAddr) Network() string  { return "tcp" }
 func (a tunnelAddr) String() string { return a.address }
 
-// openTunnel asks the route's proxy for a connection to address. net/http's own support for proxies
-// is not used: it would apply the server's CA, name and client certificate to an HTTPS proxy too.
+// openTunnel asks the route's proxy for a connection to address. It does not use the proxy support
+// of net/http. That support would apply the destination's TLS settings (CA, server name and client
+// certificate) to an HTTPS proxy too.
 func openTunnel(ctx context.Context, route Route, address string) (conn net.Conn, err error) {
 	u, err := route.proxyURL()
 	if err != nil {
@@ -246,7 +262,8 @@ func openTunnel(ctx context.Context, route Route, address string) (conn net.Conn
 		}
 	}
 	if err != nil {
-		// Do not wrap err: callers would take the proxy's certificate or reset for the server's.
+		// Do not wrap err. Callers would mistake the proxy's certificate error or connection reset
+		// for an error from the destination server.
 		return nil, &ProxyError{route, err.Error()}
 	}
 	return conn, nil
@@ -266,7 +283,8 @@ func requestTunnel(conn net.Conn, user *url.Userinfo, address string) error {
 	if _, err := io.WriteString(conn, request+"\r\n"); err != nil {
 		return err
 	}
-	// Read single bytes: in some protocols, such as MySQL's, the server's data follows at once.
+	// Read one byte at a time, to avoid reading past the end of the proxy's response. In some
+	// protocols, such as MySQL's, the server's first data follows immediately.
 	in, head := &limitedReader{from: conn, left: maxHeader}, []byte{}
 	for !bytes.HasSuffix(head, []byte("\n\r\n")) && !bytes.HasSuffix(head, []byte("\n\n")) {
 		head = append(head, 0)
@@ -288,7 +306,7 @@ func requestTunnel(conn net.Conn, user *url.Userinfo, address string) error {
 // routeKey is the context key by which Transport.RoundTrip passes a Route to the dialer.
 type routeKey struct{}
 
-// withRoute returns the context in which the connection for a request is dialed.
+// withRoute returns a context that tells the dialer which Route to use for the request r.
 func withRoute(ctx context.Context, r *http.Request) context.Context {
 	if r.URL.Scheme == "https" {
 		return context.WithValue(ctx, routeKey{}, HTTPS)
@@ -296,8 +314,9 @@ func withRoute(ctx context.Context, r *http.Request) context.Context {
 	return context.WithValue(ctx, routeKey{}, Direct)
 }
 
-// publicProxy returns the proxy for a request of a Transport with Config.Public. Such a request
-// does not use CONNECT, which most proxies allow only for port 443.
+// publicProxy returns the proxy for a plain HTTP request of a Transport with Config.Public, or nil
+// for no proxy. The request is sent to the proxy directly instead of through a CONNECT tunnel,
+// because most proxies allow CONNECT only to port 443.
 func publicProxy(r *http.Request) (*url.URL, error) {
 	address := net.JoinHostPort(r.URL.Hostname(), cmp.Or(r.URL.Port(), "80"))
 	if r.URL.Scheme != "http" || Public.For(address) == Direct {

@@ -74,7 +74,7 @@ func TestRouteFor(t *testing.T) {
 		"api.example:443": HTTPS, "192.0.2.1:443": HTTPS, "[2001:db8::1]:443": HTTPS, "db:443": HTTPS,
 		"notcorp.example:443": HTTPS, "3com.example:443": HTTPS,
 		"corp.example:443": Direct, "A.CORP.example:1": Direct, "10.1.2.3:1": Direct, "db:5432": Direct,
-		// A proxy would take these for its own host.
+		// A proxy could resolve these addresses to its own host, so they must not be sent to it.
 		"127.0.0.2:1": Direct, "[::1]:1": Direct, "[::ffff:127.0.0.1]:1": Direct, "0.0.0.0:1": Direct,
 		"LOCALHOST.:1": Direct, "a.localhost:1": Direct, "127.1:1": Direct, "0x7f000001:1": Direct,
 		"2852039166:1": Direct, "a\r\nb:1": Direct, "a@b:1": Direct,
@@ -116,7 +116,8 @@ func TestTransportUsesProxies(t *testing.T) {
 			t.Errorf("%s: the proxy saw %q, and the status is %d", c.url, got, response.StatusCode)
 		}
 	}
-	// A request without TLS would show its credential to the proxy.
+	// A request without TLS must bypass the proxy, which could otherwise read the request's
+	// credential.
 	_, err := get(t.Context(), New(Config{Dial: func(_ context.Context, r Route, to string) (net.Conn, error) {
 		return nil, fmt.Errorf("route %q to %s", r, to)
 	}}), "http://example.com/")
@@ -125,8 +126,9 @@ func TestTransportUsesProxies(t *testing.T) {
 	}
 }
 
-// A MySQL server speaks first, so its greeting can arrive together with the proxy's response. A
-// PostgreSQL client cancels a query by a second connection to the same server.
+// The test covers two needs of database clients that connect through a proxy. A MySQL server sends
+// data first, so its greeting can arrive together with the proxy's response. A PostgreSQL client
+// cancels a query by opening a second connection to the same server.
 func TestTunnel(t *testing.T) {
 	connect, _ := startProxy(t, established+"greeting", "")
 	socks := listen(t, func(conn net.Conn) { // RFC 1928, with the login of RFC 1929

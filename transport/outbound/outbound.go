@@ -1,7 +1,8 @@
-// Package outbound opens all connections to other servers, except those between nodes. Dial decides
-// whether a connection uses a forward proxy. Transport is the only HTTP client of the product, and
-// bounds the memory that a server can make this process use. LimitConn does the same for the
-// drivers of other protocols. tools/importrule rejects other dialers and HTTP clients.
+// Package outbound opens all of Hizo's outgoing connections, except those between nodes. Dial
+// decides whether a connection uses a forward proxy. Transport is Hizo's only HTTP client. It
+// limits how much memory a remote server can make this process use. LimitConn provides the same
+// limit for the drivers of other protocols. The check in tools/importrule rejects code that uses
+// any other dialer or HTTP client.
 package outbound
 
 import (
@@ -19,9 +20,10 @@ import (
 )
 
 var (
-	// ErrTooLarge is returned by a read beyond the size limit of a response or a connection.
+	// ErrTooLarge is returned when a read exceeds the size limit of a response or a connection.
 	ErrTooLarge = errors.New("the response exceeds the size limit")
-	// ErrBusy is returned for a request that got no slot, or lost it to another destination.
+	// ErrBusy is returned if the limit on concurrent requests is reached. The request was either
+	// not started, or was canceled to make room for a request to another destination.
 	ErrBusy = errors.New("too many outgoing requests are in progress")
 )
 
@@ -29,14 +31,17 @@ const (
 	defaultMaxBody = 1 << 20  // bytes
 	maxHeader      = 16 << 10 // bytes
 
-	// Limits on the concurrent requests of the process: in all, and to one host and port.
+	// maxRequests limits the concurrent requests of the whole process. maxRequestsEach limits those
+	// to one host and port.
 	maxRequests, maxRequestsEach = 256, 64
-	// The same for Config.Relay. Each such request belongs to a connection of a local job.
+	// maxRelayed and maxRelayedEach limit concurrent requests with Config.Relay, in total and per
+	// host and port. Each such request is made on behalf of a connection from a local job.
 	maxRelayed, maxRelayedEach = 32 << 10, 16 << 10
 )
 
-// All transports share these slots. If a pool is full, the destination that holds most slots loses
-// its oldest request, so destinations that hang cannot starve the others.
+// These pools limit the concurrent requests of all transports together. If a pool is full, the
+// oldest request to the destination with the most requests is canceled. Destinations that hang
+// therefore cannot starve the others.
 var (
 	requests = limit.NewPool(maxRequests, maxRequestsEach)
 	relayed  = limit.NewPool(maxRelayed, maxRelayedEach)
@@ -45,23 +50,25 @@ var (
 // Config configures a Transport. The zero value is valid.
 type Config struct {
 	TLS *tls.Config // nil trusts the system's CAs
-	// Dial opens connections; nil selects the function Dial. https URLs have the route HTTPS, and
-	// http URLs the route Direct.
+	// Dial opens connections. If it is nil, the package-level Dial function is used. It is called
+	// with the route HTTPS for https URLs, and with Direct for http URLs.
 	Dial DialFunc
-	// Public sends requests for http URLs to the proxy in HTTP_PROXY, which can read them. Set it
-	// only if they carry no credential, and never together with Dial, which it would bypass.
+	// Public sends requests for http URLs through the proxy in HTTP_PROXY. The proxy can read those
+	// requests, so set Public only if they carry no credential. Do not combine Public with the Dial
+	// field, because the proxied requests would bypass that function's checks.
 	Public bool
 	// KeepAlive reuses connections. Idle ones are closed after 30 s, or by CloseIdleConnections.
 	KeepAlive     bool
 	HeaderTimeout time.Duration // time allowed for the response's headers; 0 leaves it to the context
 	MaxBody       int64         // maximum size of a response body in bytes; 0 selects 1 MiB
 
-	// IsDownload, if set, selects the requests whose response the caller streams without holding
-	// it. MaxBody does not apply to them if the status is 200 or 206.
+	// IsDownload, if set, reports whether the caller streams the response to a request instead of
+	// keeping it in memory. MaxBody does not apply to such a response if its status is 200 or 206.
 	IsDownload func(*http.Request) bool
-	// Relay is for a proxy that streams all responses to its client without holding them. Bodies
-	// have no size limit, headers may have 256 KiB, HTTP/2 is enabled, and requests take their
-	// slots from a separate, larger pool. The body of a 101 response is also an io.Writer.
+	// Relay configures the Transport for use in a proxy that streams all responses to its own
+	// client. Response bodies then have no size limit, headers may have up to 256 KiB, and HTTP/2
+	// is enabled. The requests have a separate, higher concurrency limit. The body of a 101
+	// (Switching Protocols) response is also an io.Writer.
 	Relay bool
 }
 
@@ -74,7 +81,8 @@ type Transport struct {
 	base   *http.Transport
 }
 
-// New returns a Transport. Connecting and the TLS handshake may take 10 s each, or 30 s for a relay.
+// New returns a Transport. Connecting and the TLS handshake each have a timeout of 10 s, or 30 s if
+// Config.Relay is set.
 func New(c Config) *Transport {
 	t := &Transport{config: c, slots: requests, base: &http.Transport{
 		TLSClientConfig: c.TLS, TLSHandshakeTimeout: 10 * time.Second, ResponseHeaderTimeout: c.HeaderTimeout,
@@ -91,7 +99,8 @@ func New(c Config) *Transport {
 	if c.Dial == nil {
 		c.Dial = Dial
 	}
-	// net/http goes on dialing after a request is canceled, so the dial needs its own timeout.
+	// net/http continues a dial even after its request is canceled, so the dial needs its own
+	// timeout.
 	t.base.DialContext = func(ctx context.Context, _, address string) (net.Conn, error) {
 		ctx, cancel := context.WithTimeout(ctx, t.base.TLSHandshakeTimeout)
 		defer cancel()
@@ -100,9 +109,9 @@ func New(c Config) *Transport {
 	return t
 }
 
-// RoundTrip sends one request. The request holds a slot until the response body is closed or the
-// request's context ends. If no slot is free, RoundTrip returns ErrBusy and sends nothing. Reading
-// more than Config.MaxBody bytes of the body fails with ErrTooLarge.
+// RoundTrip sends one request. The request counts toward the concurrency limit until the response
+// body is closed or the request's context ends. If the limit is reached, RoundTrip returns ErrBusy
+// and sends nothing. Reading more than Config.MaxBody bytes of the body fails with ErrTooLarge.
 func (t *Transport) RoundTrip(r *http.Request) (*http.Response, error) {
 	ctx, cancel := context.WithCancelCause(withRoute(r.Context(), r))
 	slot, ok := t.slots.Take(limit.Client{{Name: strings.ToLower(r.URL.Host)}}, 1, func() { cancel(ErrBusy) })
@@ -144,7 +153,8 @@ func (t *Transport) RoundTrip(r *http.Request) (*http.Response, error) {
 // CloseIdleConnections closes the connections that Config.KeepAlive has kept open.
 func (t *Transport) CloseIdleConnections() { t.base.CloseIdleConnections() }
 
-// body is a response body that releases its request's slot when it is closed.
+// body wraps a response body. Closing it frees the request's slot in the pool that limits
+// concurrent requests.
 type body struct {
 	io.Reader
 	closer  io.Closer
@@ -173,7 +183,8 @@ func (l *limitedReader) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// LimitConn returns a connection whose reads fail with ErrTooLarge after maxBytes in all.
+// LimitConn returns a connection from which at most maxBytes can be read in total. Reading more
+// fails with ErrTooLarge.
 func LimitConn(conn net.Conn, maxBytes int64) net.Conn {
 	return &limitedConn{conn, limitedReader{from: conn, left: maxBytes}}
 }

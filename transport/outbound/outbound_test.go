@@ -78,7 +78,8 @@ func TestHangingDestinationsStarveNoOther(t *testing.T) {
 		}
 	}))
 	defer s.Close()
-	// Each request has its own Transport, because the limits are those of the process.
+	// Use a new Transport for each request, to show that the limits apply to the whole process and
+	// not per Transport.
 	open := func(host string) (*http.Response, error) {
 		return get(t.Context(), New(Config{Dial: func(context.Context, Route, string) (net.Conn, error) {
 			return net.Dial("tcp", s.Listener.Addr().String())

@@ -290,10 +290,12 @@ type Proof struct {
 }
 
 // Prove verifies a machine's JWT or certificate, and finds the single workload that the machine may
-// log in as. The `asked` argument is a workload (VAULT/NAME), a vault, or empty. If it is empty, the
-// bindings of delegated vaults do not count, so that one team cannot capture or break the logins of
-// another. A rejected credential results in an *issuer.Rejection error. Prove may block while it
-// fetches the issuer's keys.
+// log in as. It may block while it fetches the issuer's keys. If the credential is rejected, the
+// error is an *issuer.Rejection.
+//
+// The `asked` argument restricts the search to a workload (VAULT/NAME) or a vault. If it is empty,
+// Prove searches all vaults except those that are delegated to a team. Otherwise one team's
+// bindings could capture or break another team's logins.
 func (t *Trust) Prove(ctx context.Context, e *Evidence, asked string, now int64) (*Proof, error) {
 	out := &Proof{Issuer: e.issuer(t.Issuers)}
 	if out.Issuer == nil {

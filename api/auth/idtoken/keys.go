@@ -25,7 +25,8 @@ import (
 
 // The key rotation schedule.
 const (
-	// how long a key must be published before its first use and after its last use
+	// Notice is how long a key must be published before it first signs, and how long it must stay
+	// published after it last signs.
 	Notice = 24 * time.Hour
 	Period = 30 * 24 * time.Hour // how long a key signs before a new key should be generated
 )
@@ -34,9 +35,9 @@ const (
 // are Unix milliseconds.
 type Keys []fsm.IDKey
 
-// NewKey generates an RSA signing key. (RS256 is the only algorithm that OpenID Connect Discovery
-// 1.0, section 3, requires.) The private key is stored encrypted under the cluster's audit key,
-// whose version is given by the `generation` argument.
+// NewKey generates an RSA signing key. It uses RSA because RS256 is the only algorithm that OpenID
+// Connect Discovery 1.0, section 3, requires. The private key is encrypted with the cluster's audit
+// key. The `generation` argument selects the version of the audit key.
 func NewKey(ring *keyring.Keyring, generation uint32) (fsm.IDKey, error) {
 	pair, err := rsa.GenerateKey(rand.Reader, 2048)
 	if err != nil {
@@ -99,8 +100,9 @@ func hasSigned(k fsm.IDKey, d time.Duration, now int64) bool {
 	return k.SignsFrom != 0 && now >= k.SignsFrom+d.Milliseconds()
 }
 
-// Published records that verifiers can now read the keys with these IDs. The very first key starts
-// signing at once, because no other key exists. Later keys start signing after the Notice period.
+// Published marks the keys with the given IDs as available to token verifiers, and sets when each
+// starts signing. The cluster's first key starts at once, because no other key exists. Later keys
+// start after the Notice period.
 func (keys Keys) Published(ids []string, now int64) {
 	for i := range keys {
 		if k := &keys[i]; k.SignsFrom == 0 && slices.Contains(ids, k.ID) {

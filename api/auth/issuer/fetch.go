@@ -33,11 +33,13 @@ const (
 	freshFor = 15 * time.Minute
 	// cached keys older than this are dropped, because the issuer may have revoked them
 	staleAfter = 12 * time.Hour
-	// maxWaiting limits the logins that wait for key fetches, over all issuers. It must allow for a
-	// burst of logins on a new leader, which has no cached keys yet. It must also leave half of a
-	// node's slots for unauthenticated calls to other logins.
+	// maxWaiting limits how many logins may wait for key fetches, across all issuers. It must be
+	// high enough for a burst of logins on a new leader, which has no cached keys yet. It must be
+	// at most half of the node's limit on concurrent unauthenticated calls, so that other logins
+	// can proceed.
 	maxWaiting = 512
-	// maxWaitingFailed limits the logins that wait for an issuer whose last fetch has failed.
+	// maxWaitingFailed limits how many logins may wait for an issuer's keys if the previous fetch
+	// from that issuer failed.
 	maxWaitingFailed = 4
 	maxRedirects     = 3
 )
@@ -77,7 +79,8 @@ func (f *Fetcher) Close() {
 	f.wg.Wait()
 }
 
-// start runs a fetch unless the Fetcher is closed.
+// start runs fetch in a new goroutine and returns true. If the Fetcher is closed, it does nothing
+// and returns false.
 func (f *Fetcher) start(fetch func()) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -198,7 +201,9 @@ func (r *remote) findWithin(ctx context.Context, kid string, wait time.Duration)
 	}
 }
 
-// markSlow counts a running fetch as failed until it completes, so that few logins wait for it.
+// markSlow records a timeout as the issuer's last failure, if the fetch identified by flight is
+// still running. Until that fetch completes, the lower limit maxWaitingFailed then applies to
+// waiting logins.
 func (r *remote) markSlow(flight <-chan struct{}) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -232,8 +237,8 @@ func (r *remote) stopWaiting() {
 	<-r.fetcher.waiting
 }
 
-// lookup returns the cached keys, an error, or a channel that is closed when the running fetch
-// completes.
+// lookup returns one of three results: the cached keys with ID kid, an error, or a channel to wait
+// on. The channel is closed when the running fetch completes.
 func (r *remote) lookup(kid string) ([]jose.JSONWebKey, <-chan struct{}, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

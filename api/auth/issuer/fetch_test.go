@@ -140,7 +140,7 @@ func TestUnreachableIssuer(t *testing.T) {
 	p.want(t, "back", "believed", 2)
 }
 
-// Once a fetch has failed, only four logins wait for the next one.
+// After a key fetch has failed, at most four logins may wait for the next fetch.
 func TestFewWaitForAFailedIssuer(t *testing.T) {
 	ci := issuertest.New(t)
 	ci.SetHandler(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusBadGateway) })

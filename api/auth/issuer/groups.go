@@ -16,9 +16,9 @@ const (
 	BadGroups     Why = "the groups claim is neither a string nor a list of strings"
 )
 
-// readGroups returns the sorted groups in a claim. A missing claim means no groups, because
-// Keycloak and others omit an empty list. It skips names that name.Group rejects, since nothing can
-// be granted to them.
+// readGroups returns the group names in a claim, sorted. A missing claim means no groups, because
+// Keycloak and other providers omit the claim if the list is empty. readGroups skips names that are
+// invalid according to name.Group, since nothing can be granted to such groups.
 func readGroups(claims map[string]any, claim string) ([]string, error) {
 	if claim == "" {
 		return nil, nil
@@ -26,8 +26,9 @@ func readGroups(claims map[string]any, claim string) ([]string, error) {
 	var list []any
 	switch value := findClaim(claims, claim).(type) {
 	case nil:
-		// For a user in more than 200 groups, Entra ID omits the claim, and marks the token in one
-		// of these two ways. Microsoft calls this the groups overage claim.
+		// If a user is in more than 200 groups, Entra ID omits the groups claim. It signals the
+		// omission with "_claim_names" or "hasgroups", which Microsoft calls the groups overage
+		// claim.
 		if findClaim(claims, "_claim_names."+claim) != nil || claim == "groups" && claims["hasgroups"] == true {
 			return nil, reject(TooManyGroups)
 		}
@@ -53,8 +54,9 @@ func readGroups(claims map[string]any, claim string) ([]string, error) {
 	return groups, nil
 }
 
-// findClaim returns the value of a claim, or nil. Unless a claim has exactly the given name, dots
-// select the members of nested objects, as in Keycloak's realm_access.roles.
+// findClaim returns the value of the claim named path, or nil. It first looks for a claim with
+// exactly that name. If there is none, it treats path as a dot-separated path into nested objects,
+// such as Keycloak's realm_access.roles.
 func findClaim(claims map[string]any, path string) any {
 	if value, ok := claims[path]; ok {
 		return value

@@ -19,8 +19,9 @@ const (
 type Account struct {
 	Subject string   // identifies the user at the provider
 	Groups  []string // sorted; empty unless ProviderConfig.GroupsClaim is set
-	// Username is the claim preferred_username, or else email. It can be empty. The user may be able
-	// to choose it, so it identifies no one (OpenID Connect Core 1.0, section 5.7).
+	// Username is the preferred_username claim, or the email claim as a fallback. It can be empty.
+	// Do not use it to identify the user, because users may be able to choose it (OpenID Connect
+	// Core 1.0, section 5.7).
 	Username string
 }
 

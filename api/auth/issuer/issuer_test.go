@@ -468,7 +468,8 @@ func TestSVIDs(t *testing.T) {
 	}
 }
 
-// spare returns a token in which the unused trailing bits of the payload's base64 are set.
+// spare returns a token whose payload is non-canonical base64: the unused trailing bits are not
+// zero.
 func spare(t *testing.T, ci *issuertest.Issuer, claims func(map[string]any) map[string]any) string {
 	t.Helper()
 	for n := range 3 {

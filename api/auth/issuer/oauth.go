@@ -31,8 +31,9 @@ const (
 	SlowDown     Why = "the identity provider wants to be asked less often"
 )
 
-// oauthReasons classifies the error codes of RFC 6749 (sections 4.1.2.1 and 5.2), RFC 8628 (section
-// 3.5) and OpenID Connect Core 1.0 (section 3.1.2.6), and those that single providers have added.
+// oauthReasons maps OAuth error codes to rejection reasons. It covers the codes of RFC 6749
+// (sections 4.1.2.1 and 5.2), RFC 8628 (section 3.5) and OpenID Connect Core 1.0 (section 3.1.2.6),
+// and some provider-specific codes.
 var oauthReasons = map[string]Why{
 	"authorization_pending": Pending,
 	"slow_down":             SlowDown,
@@ -57,11 +58,12 @@ var oauthReasons = map[string]Why{
 	"org_internal":           Denied, // Google
 }
 
-// maxProviderText is the number of bytes of a provider's text that an error shows at most.
+// maxProviderText is the maximum number of bytes of an identity provider's message that an error
+// includes.
 const maxProviderText = 512
 
-// OAuthError returns the *Rejection for an OAuth error code and its description. Both are untrusted
-// and can be empty. Any of the secrets that they contain is replaced.
+// OAuthError returns the *Rejection for an OAuth error code and its description. Both strings are
+// untrusted and can be empty. The strings in secrets are redacted from the result.
 func OAuthError(code, description string, secrets ...string) *Rejection {
 	if description != "" {
 		description = ": " + description
@@ -88,8 +90,9 @@ func sanitize(text string, secrets ...string) string {
 	return strings.ToValidUTF8(text, "")
 }
 
-// isMismatch reports whether the provider has rejected the client or the form of its request, as
-// opposed to the user or the code. Such a request does not use up a code.
+// isMismatch reports whether err means that the provider rejected the OAuth client or the format of
+// the request, rather than the user or the authorization code. After this kind of rejection, the
+// code can still be redeemed.
 func isMismatch(err error) bool {
 	why, _ := Reason(err)
 	return why == WrongClient || why == WrongRequest
@@ -102,8 +105,9 @@ const (
 	authNone  = "none"
 )
 
-// authMethods returns the client authentication methods to try, in order. The discovery document
-// lists those of the whole provider, but a client may be registered for only one of them.
+// authMethods returns the OAuth client authentication methods to try, in order. Trial and error is
+// needed because the discovery document lists all methods that the provider supports, but a client
+// may be registered for only one of them.
 func (p *Provider) authMethods(e endpoints, c *oauthClient) []string {
 	if len(c.secret.Reveal()) == 0 {
 		return []string{authNone}
@@ -113,14 +117,16 @@ func (p *Provider) authMethods(e endpoints, c *oauthClient) []string {
 		slices.Reverse(methods) // the method that Google and Entra ID document
 	}
 	if c == p.device {
-		// Entra ID treats a client as public in the device flow, even if it has a secret.
+		// Also try without authentication: in the device flow, Entra ID treats every client as a
+		// public client, even one that has a secret.
 		methods = append(methods, authNone)
 	}
 	return methods
 }
 
-// post sends a form to an endpoint, and decodes the JSON response into out. After a mismatch, it
-// tries the next client authentication method. If all are rejected, it returns the first error.
+// post sends a form to an endpoint, and decodes the JSON response into out. If the provider rejects
+// the client or the request format (see isMismatch), post tries the next client authentication
+// method. If every method is rejected, post returns the first error.
 func (p *Provider) post(ctx context.Context, e endpoints, c *oauthClient, to string, form url.Values, out any) error {
 	methods := p.authMethods(e, c)
 	if last, ok := c.accepted.Load(to == e.Token); ok {
@@ -156,7 +162,8 @@ func (p *Provider) postOnce(ctx context.Context, c *oauthClient, method, to stri
 	header := http.Header{"Content-Type": {"application/x-www-form-urlencoded"}, "Accept": {"application/json"}}
 	switch method {
 	case authBasic:
-		// Okta rejects a request that also has the client ID in its form.
+		// Send the client ID only in the header. Okta rejects a request that has the ID in both the
+		// header and the form.
 		header.Set("Authorization", "Basic "+basic)
 	case authPost:
 		form.Set("client_secret", password)
@@ -179,7 +186,8 @@ func (p *Provider) postOnce(ctx context.Context, c *oauthClient, method, to stri
 	if err != nil {
 		return reject(Unavailable)
 	}
-	// Unauthenticated callers see the provider's text, which might repeat parts of the request.
+	// Pass the request's secrets so that they are redacted. The provider's error message might echo
+	// them, and that message is shown to unauthenticated callers.
 	if err := responseError(resp.StatusCode, data, basic, password, form.Get("device_code"),
 		form.Get("code_verifier")); err != nil {
 		return err
@@ -191,7 +199,8 @@ func (p *Provider) postOnce(ctx context.Context, c *oauthClient, method, to stri
 }
 
 // responseError returns the *Rejection for an error response (RFC 6749, section 5.2), and nil for a
-// successful one. The error code decides, because providers differ in their HTTP status codes.
+// successful response. It classifies errors by the OAuth error code in the body, because providers
+// differ in their HTTP status codes.
 func responseError(status int, body []byte, secrets ...string) error {
 	var response struct {
 		Code        string `json:"error"`

@@ -5,8 +5,9 @@ import "time"
 // probeInterval is the minimum time between two probes of an issuer whose last fetch succeeded.
 const probeInterval = time.Minute
 
-// Probe returns FetchFailure, and starts a fetch in the background if that result is old. So
-// repeated calls notice an outage, and its end, even if nobody logs in. Probe does not block.
+// Probe returns why the last fetch of the issuer's keys failed, or "" (see FetchFailure). If that
+// fetch was not recent, Probe starts a new one in the background, without waiting for it. Repeated
+// calls therefore detect when an outage begins and ends, even if nobody logs in.
 func (i *Issuer) Probe() string {
 	r, ok := i.keys.(*remote)
 	if !ok {
@@ -19,7 +20,8 @@ func (i *Issuer) Probe() string {
 		interval = minInterval
 	}
 	if r.flight == nil && now.Sub(r.begun) >= interval && now.Sub(r.probed) >= interval {
-		// Keep r.begun, so that a probe does not delay the fetch for a login with a new key.
+		// Restore r.begun, the start time of the last fetch, so that a probe does not count against
+		// the rate limit on fetches. A login with a new key can then still trigger a fetch at once.
 		begun := r.begun
 		r.fetch(now)
 		r.begun, r.probed = begun, now
@@ -27,5 +29,6 @@ func (i *Issuer) Probe() string {
 	return r.failure
 }
 
-// Probe is Issuer.Probe for the provider's discovery document and keys.
+// Probe is like Issuer.Probe: it returns why the last fetch of the provider's discovery document
+// and keys failed, or "".
 func (p *Provider) Probe() string { return p.verifier.Probe() }

@@ -23,8 +23,9 @@ type ProviderConfig struct {
 	URL          string // exact value of the iss claim
 	ClientID     string
 	ClientSecret secret.Bytes // empty for a public OAuth client, which has no secret
-	// The client for the device flow. If DeviceClientID is empty, the client above serves both
-	// flows. Google requires a client of another type for each flow.
+	// DeviceClientID and DeviceClientSecret are separate OAuth client credentials for the device
+	// flow. Google needs them, because it requires a different client type for each flow. If
+	// DeviceClientID is empty, ClientID is used for both flows.
 	DeviceClientID     string
 	DeviceClientSecret secret.Bytes
 	// PEM CA certificates for TLS to the provider; if empty, the system roots are used
@@ -42,10 +43,11 @@ func (c *ProviderConfig) scope() string {
 	return strings.Join(append([]string{"openid"}, c.Scopes...), " ")
 }
 
-// Provider is an OpenID Connect client that authenticates users. It stores no tokens. It repeats a
-// request only in another form, after the provider has rejected the form: with another client
-// authentication method, or with PKCE. An error from the identity provider is returned as a
-// *Rejection. Provider is safe for concurrent use.
+// Provider is an OpenID Connect client that authenticates users. It stores no tokens, and is safe
+// for concurrent use. An error from the identity provider is returned as a *Rejection.
+//
+// Provider retries a request only if the identity provider rejected the client or the request
+// format. The retry uses another client authentication method, or adds PKCE.
 type Provider struct {
 	conf            ProviderConfig
 	verifier        *Issuer
@@ -54,7 +56,7 @@ type Provider struct {
 	devicePKCE      atomic.Bool // whether the provider has required PKCE in the device flow
 }
 
-// oauthClient holds the credentials for one flow.
+// oauthClient holds the OAuth client credentials for either the browser flow or the device flow.
 type oauthClient struct {
 	id     string
 	secret secret.Bytes
@@ -143,8 +145,9 @@ func (p *Provider) AuthorizationURL(ctx context.Context, f CodeFlow) (string, er
 	return p.authorizationURL(e, f), nil
 }
 
-// authorizationURL always uses PKCE, because Entra ID supports it without saying so in its
-// discovery document.
+// authorizationURL builds the URL at which the user logs in. It adds a PKCE challenge even if the
+// discovery document does not advertise PKCE, because Entra ID supports PKCE without advertising
+// it.
 func (p *Provider) authorizationURL(e endpoints, f CodeFlow) string {
 	query := withChallenge(url.Values{
 		"response_type": {"code"}, "scope": {p.conf.scope()}, "client_id": {p.browser.id},
@@ -204,8 +207,9 @@ func (p *Provider) BeginDevice(ctx context.Context) (*DeviceCode, error) {
 	if checkURL("", e.Device) != nil {
 		return nil, reject(NoDeviceCode)
 	}
-	// RFC 8628 has no PKCE, and Google, Entra ID and Okta document none for this flow. Keycloak can
-	// require it, but its discovery document does not tell. So PKCE is added only on demand.
+	// Try without PKCE first, and add it only if the provider rejects the request. RFC 8628 does
+	// not define PKCE for the device flow, and Google, Entra ID and Okta do not document it.
+	// Keycloak can require it, but does not say so in its discovery document.
 	if !p.devicePKCE.Load() {
 		if d, err := p.requestDeviceCode(ctx, e, ""); !isMismatch(err) {
 			return d, err
@@ -228,7 +232,8 @@ func (p *Provider) requestDeviceCode(ctx context.Context, e endpoints, verifier 
 		UserCode  string `json:"user_code"`
 		URL       string `json:"verification_uri"`
 		GoogleURL string `json:"verification_url"`
-		// json.Number also accepts numbers in strings, as Entra ID's v1.0 endpoint sends them.
+		// Entra ID's v1.0 endpoint sends these numbers as JSON strings. json.Number accepts both
+		// forms.
 		Lifetime json.Number `json:"expires_in"`
 		Interval json.Number `json:"interval"`
 	}

@@ -10,12 +10,12 @@ import (
 	"strings"
 )
 
-// Check tries the settings at the provider, as far as that is possible without a user. It fetches
-// the discovery document and the keys. It starts a browser login if redirectURL is not empty, and a
-// device login if deviceCode is true.
+// Check tests the configuration against the identity provider, as far as that is possible without a
+// user. It fetches the discovery document and the keys. It starts a browser login if redirectURL is
+// not empty, and a device login if deviceCode is true.
 //
-// The error is a *ConfigError. The warning names a problem that leaves the settings usable: the
-// provider did not respond to a request, or it allows only the device flow.
+// Any error is a *ConfigError. A non-empty warning describes a non-fatal problem: the provider did
+// not respond to a request, or it allows only the device flow.
 func (p *Provider) Check(ctx context.Context, redirectURL string, deviceCode bool) (warning string, _ error) {
 	e, err := p.checkDiscovery(ctx)
 	if err != nil {
@@ -63,7 +63,8 @@ func (p *Provider) checkDiscovery(ctx context.Context) (endpoints, error) {
 	e, err := p.endpoints(ctx)
 	switch why, named := p.verifier.FetchFailure(), p.remote.discoveredIssuer(); {
 	case strings.Contains(named, "{tenantid}"):
-		// Entra ID's endpoints "common" and "organizations" log in the users of all its customers.
+		// Reject Entra ID's multi-tenant endpoints ("common" and "organizations"), which accept
+		// users from any organization.
 		return e, configError("url", "the provider names the issuer \"%s\", which stands for every tenant: "+
 			"use that URL with your tenant ID", sanitize(named))
 	case named != "" && named != p.conf.URL:
@@ -78,8 +79,9 @@ func (p *Provider) checkDiscovery(ctx context.Context) (endpoints, error) {
 	return e, nil
 }
 
-// tryDevice requests a device code, and polls once. Some providers check the client secret only
-// then. The code is shown to no one, and expires.
+// tryDevice tests the device flow: it requests a device code, and polls once. The poll is needed
+// because some providers check the client secret only at that step. The device code is never shown
+// to anyone, and expires unused.
 func (p *Provider) tryDevice(ctx context.Context) error {
 	d, err := p.BeginDevice(ctx)
 	if err != nil {
@@ -91,11 +93,13 @@ func (p *Provider) tryDevice(ctx context.Context) error {
 	return nil
 }
 
-// tryBrowser opens the provider's login page, and redeems an invalid authorization code. It reports
-// only clear rejections, because a provider may treat a request that no browser sent differently.
+// tryBrowser tests the browser flow: it requests the provider's login page, and tries to redeem an
+// invalid authorization code. It ignores ambiguous failures, because a provider may respond
+// differently to requests that do not come from a browser.
 func (p *Provider) tryBrowser(ctx context.Context, e endpoints, redirectURL string) error {
 	f := CodeFlow{RedirectURL: redirectURL, State: rand.Text(), Nonce: rand.Text(), Verifier: NewVerifier()}
-	// Only WrongClient counts, because some providers report an invalid code as an invalid request.
+	// Redeem an invalid code to test the client credentials. Ignore WrongRequest, because some
+	// providers report an invalid code as an invalid request.
 	_, err := p.requestToken(ctx, p.browser, f.grant(rand.Text()))
 	if why, _ := Reason(err); why == WrongClient || isTemporary(err) {
 		return err
@@ -111,8 +115,8 @@ func (p *Provider) tryBrowser(ctx context.Context, e endpoints, redirectURL stri
 		return reject(Unavailable)
 	}
 	defer resp.Body.Close()
-	// For a wrong redirect URI, the provider shows an error page. It sends all other errors to that
-	// URI (RFC 6749, section 4.1.2.1).
+	// If the redirect URI is wrong, the provider responds with an error page. For any other error,
+	// it redirects to the redirect URI (RFC 6749, section 4.1.2.1).
 	if resp.StatusCode == http.StatusBadRequest {
 		return &Rejection{Why: WrongRequest, ProviderText: "HTTP status 400"}
 	}

@@ -152,8 +152,8 @@ func (i *Issuer) Verify(ctx context.Context, t *Token, now time.Time) (*Assertio
 	if err := i.checkTimes(&t.registeredClaims, now); err != nil {
 		return nil, err
 	}
-	// Reject the token if any of its audiences is not ours. Another service that received the token
-	// could otherwise replay it to log in here.
+	// Reject the token if it has no audience, or any audience that is not configured. Otherwise
+	// another service that received the same token could replay it to log in here.
 	if len(t.registeredClaims.audience) == 0 || slices.ContainsFunc(t.registeredClaims.audience, func(a string) bool {
 		return !slices.Contains(i.conf.Audiences, a)
 	}) {
@@ -233,7 +233,7 @@ func (i *Issuer) checkTimes(s *registeredClaims, now time.Time) error {
 }
 
 // earliestIssueTime returns the token's issue time (the "iat" claim) minus Leeway. If the claim is
-// missing, the issue time is taken to be the expiry minus MaxAge.
+// missing, the issue time is assumed to be the expiry minus MaxAge.
 func (i *Issuer) earliestIssueTime(s *registeredClaims) time.Time {
 	at := s.iat
 	if at.IsZero() {

@@ -5,8 +5,8 @@
 // client holds the state in an encrypted ticket, which stays valid if the Raft leader changes. The
 // cluster contacts the provider only while it serves a client request, and at a limited rate.
 //
-// The Raft leader keeps each login's polling schedule in memory only. After a leader change, the
-// provider may therefore receive one extra request. A ticket still yields at most one access token.
+// The Raft leader keeps each login's polling schedule only in memory, so a leader change may cause
+// one extra request to the provider. Even then, a ticket yields at most one access token.
 package sso
 
 import (
@@ -82,7 +82,8 @@ type Logins struct {
 	requests *limit.Limiter
 
 	mu sync.Mutex
-	// poll states by ticket ID; when `polls` is full, it replaces `older` and starts empty
+	// polls and older are two generations of poll states, keyed by ticket ID. When polls is full,
+	// it becomes the new older, and polls is reset to an empty map.
 	polls, older map[string]*pollState
 }
 
@@ -160,7 +161,8 @@ func (l *Logins) FinishBrowser(ctx context.Context, c *Cluster, sealed string, b
 	case back.State != t.Flow.State:
 		return nil, reject(NotBegun)
 	case back.Error != "" || back.Code == "" || len(back.Code) > maxCode:
-		// Another site cannot make the user see a text of its choice, because it lacks the state.
+		// It is safe to show the error text, because the OAuth state parameter has been checked.
+		// Another site does not know the state, so it cannot inject its own text.
 		return nil, issuer.OAuthError(back.Error, back.ErrorDescription)
 	}
 	switch u, wait := l.acquirePoll(c, t); {
@@ -210,9 +212,9 @@ func (t *ticket) nextPoll(now, interval int64) int64 {
 	return t.Expires
 }
 
-// PollDevice asks the provider whether the user has approved the login, unless the poll interval
-// has not elapsed yet. It returns either the authenticated user, or the time at which to call
-// again.
+// PollDevice asks the provider whether the user has approved the login. If it is called before the
+// poll interval has elapsed, it does not contact the provider. It returns either the authenticated
+// user, or the time at which to call again.
 func (l *Logins) PollDevice(ctx context.Context, c *Cluster, sealed string) (_ *Person, again int64, _ error) {
 	t, err := c.open(deviceTicket, sealed)
 	if err != nil {

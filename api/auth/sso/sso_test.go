@@ -25,7 +25,7 @@ import (
 
 type claims = map[string]any
 
-// fixture has one clock, Cluster.Now, which only the test advances.
+// fixture is the test environment. Its only clock is Cluster.Now, which the test advances manually.
 type fixture struct {
 	*testing.T
 	*Cluster
@@ -164,7 +164,8 @@ func TestNewKeyUnderAnOldID(t *testing.T) {
 	w.idp.Rotate("k", true)
 	w.want(w.finish(w.begin(nil)), "")
 	w.idp.Rotate("k", true)
-	// fails because the keys were just fetched, and the rate limit prevents fetching the new key
+	// This login fails because the new key is not cached: the keys were just fetched, so the rate
+	// limit prevents another fetch.
 	w.want(w.finish(w.begin(nil)), issuer.Signature)
 	w.Now += 10_000
 	w.want(w.finish(w.begin(nil)), "")
@@ -273,7 +274,8 @@ func TestProviderCannotWriteToTheTerminal(t *testing.T) {
 	}
 }
 
-// The provider's text is untrusted, and unauthenticated callers see it.
+// Error messages from the identity provider must be sanitized, because they are untrusted and are
+// shown to unauthenticated callers.
 func TestProviderTextIsSanitized(t *testing.T) {
 	w := newFixture(t)
 	check := func(err error, want string) {
@@ -367,7 +369,8 @@ func TestUnauthenticatedRequestsAreBounded(t *testing.T) {
 	w.known.Add(w.From)
 	w.want(w.finish(w.begin(nil)), "")
 
-	// At the highest rate, memory stays bounded and no ticket is forgotten while it is valid.
+	// Even at the maximum login rate, memory stays bounded and every unexpired ticket is still
+	// tracked.
 	valid := int(Lifetime/total.Every) + total.Burst
 	for i := range 3 * maxTrackedTickets {
 		w.Now += 1000

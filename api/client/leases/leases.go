@@ -1,5 +1,5 @@
-// Package leases obtains dynamic credentials for one run of a job, renews them while the job runs,
-// and revokes them when it exits.
+// Package leases obtains dynamic credentials for one execution of a job, renews them while the job
+// runs, and revokes them when the job exits.
 package leases
 
 import (
@@ -21,7 +21,8 @@ import (
 // that its lease role allows.
 var ErrMaxLifetime = errors.New("the lease has lasted as long as its role allows: get a new one")
 
-// Set holds the leases (dynamic credentials) of one run of a job. It has one lease per lease role.
+// Set holds the leases (dynamic credentials) for one execution of a job. It has one lease per lease
+// role.
 type Set struct {
 	service hizov1.LeaseServiceClient
 	held    map[name.LeaseRole]*held

@@ -54,8 +54,9 @@ func NewCheck(cluster *client.Client, n name.Upstream) *Handle {
 	return &Handle{cluster: cluster, name: n, execution: "hizo upstream check", check: true}
 }
 
-// Release holds an upstream's settings and credential, as returned by Fetch. Never combine the
-// Fields of one Release with the Options of another.
+// Release holds an upstream server's connection settings and credential, as returned by one Fetch
+// call. Use them only together: never combine the Fields of one Release with the Options of
+// another.
 type Release struct {
 	Kind    string
 	Options map[string]string
@@ -66,8 +67,9 @@ type Release struct {
 	LeaseRole  string
 	Revision   uint64 // changes whenever the upstream's settings change
 	RecordEach bool   // if true, each connection must be audited before it is opened
-	// OldSessionsEnd is when a rotation terminates the sessions that use an older version, by this
-	// machine's clock. It is zero if no rotation will terminate them.
+	// OldSessionsEnd is the time at which a secret rotation will terminate upstream sessions that
+	// use an older version of the credential. It is expressed in this machine's clock, and is zero
+	// if no rotation will terminate those sessions.
 	OldSessionsEnd time.Time
 }
 
@@ -78,7 +80,8 @@ type State struct {
 	Version  uint32
 }
 
-// State returns the release's revision and version, to pass to Handle.Await.
+// State returns the revision of r's settings and the version of its credential, to pass to
+// Handle.Await.
 func (r *Release) State() State { return State{r.Revision, r.Version} }
 
 // Wipe overwrites the credential.
@@ -136,9 +139,10 @@ func (h *Handle) Await(ctx context.Context, have State) (State, error) {
 	return State{now.GetRevision(), now.GetVersion()}, err
 }
 
-// Connection counts a connection that the broker is about to open. If r.RecordEach is set,
-// Connection also waits until an audit record is committed. If that fails, it returns the error
-// from client.Client.Invoke, and the caller must not open the connection.
+// Connection increments the connection count. The broker calls it before it opens a connection to
+// the upstream. If r.RecordEach is set, Connection also waits until an audit record is committed.
+// If auditing fails, it returns the error from client.Client.Invoke, and the broker must not open
+// the connection.
 func (h *Handle) Connection(ctx context.Context, r *Release) error {
 	n := h.connections.Add(1)
 	if r.RecordEach {
@@ -148,15 +152,15 @@ func (h *Handle) Connection(ctx context.Context, r *Release) error {
 	return nil
 }
 
-// LoginRejected counts a login that the upstream server rejected although the credential was up to
-// date.
+// LoginRejected increments the count of rejected logins. Call it when the upstream server rejects a
+// credential that is up to date.
 func (h *Handle) LoginRejected() {
 	h.rejected.Add(1)
 	h.unrecorded.Store(true)
 }
 
-// ResponseWithheld counts a response that was masked or failed because it contained the credential.
-// It returns the count so far.
+// ResponseWithheld increments and returns the count of withheld responses. Call it when the broker
+// masks or blocks an upstream response because the response contains the credential.
 func (h *Handle) ResponseWithheld() uint64 {
 	defer h.unrecorded.Store(true)
 	return h.withheld.Add(1)

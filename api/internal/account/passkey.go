@@ -16,9 +16,9 @@ func SetPasskeys(a *gate.Attempt, user string, keys []fsm.Passkey, link []byte) 
 	return &fsm.PasskeysSet{Passkeys: p, Link: link}, err
 }
 
-// RemovePasskey returns the command that removes the passkey selected by `match`, and adds the
-// passkey's ID to the call's audit record. If no passkey matches, it returns the error passed as
-// `none`.
+// RemovePasskey returns the command that removes the passkey selected by `match`. It also adds the
+// passkey's ID to the call's audit record. If no passkey matches, it returns the `none` argument as
+// its error.
 func RemovePasskey(
 	a *gate.Attempt, call *gate.Call, owner string, none error, match func(fsm.Passkey) bool,
 ) (fsm.Body, error) {

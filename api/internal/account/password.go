@@ -43,8 +43,8 @@ type NewPassword struct {
 	hash func() (string, error)
 }
 
-// Prepare returns a NewPassword whose hash is computed on first use. Applying an empty password
-// removes the user's stored password.
+// Prepare returns a NewPassword whose hash is computed on first use. If the password is empty,
+// NewPassword.Apply removes the user's stored password.
 func (p *Passwords) Prepare(ctx context.Context, password []byte) *NewPassword {
 	return &NewPassword{hash: sync.OnceValues(func() (string, error) {
 		if len(password) == 0 {

@@ -41,8 +41,9 @@ func CallerToProto(res *gate.Result) *hizov1.WhoAmIResponse {
 	}
 }
 
-// limitRoles keeps each role without a path once, and the first fsm.MaxVaultRoles paths, in each
-// vault. Otherwise one team could make a user's session too large through the user's groups.
+// limitRoles removes duplicate role bindings, and keeps at most fsm.MaxVaultRoles path-restricted
+// bindings per vault. Without this limit, one team could make a user's session too large by
+// granting many roles to the user's groups.
 func limitRoles(bindings []fsm.RoleBinding) []fsm.RoleBinding {
 	seen, paths := map[[3]string]bool{}, map[string]int{}
 	return slices.DeleteFunc(bindings, func(b fsm.RoleBinding) bool {

@@ -21,14 +21,15 @@ const (
 	maxLag       = 5 * time.Second // same as the limit of the readiness probe
 	maxClockSkew = time.Second
 	webWarning   = 14 * day
-	// A node's certificate is renewed when it has a year left, so this much means that renewal fails.
+	// Warn when a node's certificate expires within this time. Certificates are renewed a year
+	// before they expire, so reaching this threshold means that renewal is failing.
 	certificateWarning = 300 * day
 
 	members = "hizo cluster members"
 )
 
-// Local returns what a node can tell without a leader: its own problems, and the voters that it
-// cannot reach.
+// Local returns the problems that a node can detect without a leader: its own problems, and any
+// voters that it cannot reach.
 func Local(st cluster.Status) []*Item {
 	items := reported(st.ID, st.Report)
 	for _, m := range st.Members {
@@ -40,7 +41,8 @@ func Local(st cluster.Status) []*Item {
 	return items
 }
 
-// Quorum returns the conditions of the set of voters. The status must be the leader's.
+// Quorum returns the problems that affect the Raft voters as a group. The status st must come from
+// the leader.
 func Quorum(st cluster.Status) []*Item {
 	voters, working := countVoters(st), 0
 	for _, m := range st.Members {
@@ -63,8 +65,9 @@ func Quorum(st cluster.Status) []*Item {
 	return nil
 }
 
-// Nodes returns the conditions of all members. The status must be the leader's. The result is not
-// complete if the leader has no report from a member yet, such as right after an election.
+// Nodes returns the problems of all members. The status st must come from the leader. The
+// `complete` result is false if some member has not reported to the leader yet, for example right
+// after an election.
 func Nodes(st cluster.Status) (items []*Item, complete bool) {
 	complete = true
 	now, median := time.UnixMilli(st.Report.GetTime()), medianClockOffset(st)
@@ -97,7 +100,8 @@ func Nodes(st cluster.Status) (items []*Item, complete bool) {
 	return items, complete
 }
 
-// absence returns the reason why a member takes no part in the cluster, or nil.
+// absence returns the problem that keeps a member from participating in the cluster: it is
+// quarantined, unapproved or unreachable. It returns nil if there is none.
 func absence(m cluster.MemberStatus, now time.Time) *Item {
 	switch {
 	case m.Quarantined:
@@ -113,7 +117,8 @@ func absence(m cluster.MemberStatus, now time.Time) *Item {
 	return nil
 }
 
-// membership returns the conditions that the leader knows without the member's report.
+// membership returns the problems of member m that the leader can detect by itself, without a
+// status report from m.
 func membership(st cluster.Status, m cluster.MemberStatus, now time.Time) (items []*Item) {
 	switch {
 	case !m.Voter && !m.NonVoter:
@@ -144,7 +149,8 @@ func countVoters(st cluster.Status) (n int) {
 	return n
 }
 
-// reported returns the conditions in a node's report about itself. The report may be nil.
+// reported returns the problems that are shown in r, a node's own status report. The report may be
+// nil.
 func reported(id string, r *cluster.Report) (items []*Item) {
 	const status, webRequest = "hizo cluster status", "hizod web-request --config FILE"
 	if r.GetSealed() {
@@ -180,9 +186,11 @@ func reported(id string, r *cluster.Report) (items []*Item) {
 	return items
 }
 
-// medianClockOffset returns the median offset of the members' clocks from the leader's. Comparing
-// with it names the leader, and not all others, if only the leader's clock is wrong. Of two middle
-// values it picks the one closer to the leader's clock.
+// medianClockOffset returns the median offset of the members' clocks from the leader's clock.
+// Clocks are checked against this median rather than against the leader. So if only the leader's
+// clock is wrong, the warning names the leader instead of all other members.
+//
+// For an even number of members, it picks the middle value that is closer to the leader's clock.
 func medianClockOffset(st cluster.Status) time.Duration {
 	var offsets []time.Duration
 	for _, m := range st.Members {

@@ -49,13 +49,13 @@ const (
 	DetailOpens        = "opens connection "   // followed by the number of the connection
 )
 
-// DetailThrough starts the detail text of an audit record for a credential that was sent to a
-// credential proxy. The upstream server's name follows. Do not change the text: existing audit logs
-// contain it.
+// DetailThrough is the prefix of an audit record's detail text when a credential was sent to a
+// credential proxy. It is followed by the name of the upstream server. Do not change the text:
+// existing audit logs contain it.
 const DetailThrough = "through the upstream "
 
-// ReleaseActions returns the audit actions for the given kinds of release, or for all kinds if none
-// are given.
+// ReleaseActions returns the audit actions that disclose a secret value in one of the given ways
+// (How constants). Without arguments, it returns all actions that disclose a value.
 func ReleaseActions(ways ...string) []string {
 	return slices.DeleteFunc(slices.Sorted(maps.Keys(ReleaseKinds)), func(action string) bool {
 		how := ReleaseKinds[action]
@@ -68,8 +68,8 @@ func Succeeded(rec fsm.AuditRecord) bool {
 	return rec.Decision == fsm.Allowed && rec.Outcome == fsm.CodeOK
 }
 
-// IsRelease reports whether an audit record represents the release of a secret value. The record's
-// action must be in ReleaseKinds.
+// IsRelease reports whether an audit record shows that a secret value left the cluster. Call it
+// only for records whose action is in ReleaseKinds.
 func IsRelease(rec fsm.AuditRecord) bool {
 	detail := TrimDetail(rec.Detail)
 	return Succeeded(rec) && detail != DetailNoValues && detail != DetailRenew && detail != DetailCreatingUser &&
@@ -83,8 +83,8 @@ func UpstreamOf(detail string) string {
 	return rest[:strings.IndexAny(rest+" ", ":; ")]
 }
 
-// TrimDetail strips the pipeline, group and upstream prefixes from a detail, and returns the text
-// up to the first ';'.
+// TrimDetail strips the pipeline, group and upstream prefixes from the detail text of an audit
+// record. It returns the remaining text up to the first ';'.
 func TrimDetail(detail string) string {
 	if gate.PipelineFromDetail(detail) != "" || gate.GroupFromDetail(detail) != "" {
 		detail = strings.TrimLeft(detail[strings.IndexAny(detail+":", ":;"):], ":; ")
@@ -117,9 +117,9 @@ func ReleasedPart(detail string) (field, id string) {
 	return "", ""
 }
 
-// ParseRelease converts the unencrypted fields of an audit record to a Release. It returns nil for
-// the record of a user who configured a rotation's admin secret, because configuring does not
-// disclose the value.
+// ParseRelease converts the unencrypted fields of an audit record to a Release, which describes the
+// disclosure of a secret value. It returns nil if the record only shows that a user chose the admin
+// secret for a rotation, because that discloses no value.
 func ParseRelease(rec fsm.AuditRecord) *hizov1.Release {
 	r := &hizov1.Release{
 		Sequence: rec.Seq, TimeUnixMs: rec.Time, Principal: rec.Principal, How: ReleaseKinds[rec.Action],
@@ -140,9 +140,10 @@ func ParseRelease(rec fsm.AuditRecord) *hizov1.Release {
 // audit log, so it must not change.
 const DetailIDToken = "id-token:"
 
-// EncryptedVariableDetail returns the audit detail "variable NAME id:ID sha256:DIGEST" for the text
-// of an encrypted variable. The digest tells copies apart, and exposes a different value that was
-// encrypted under a known ID. A malformed text has no ID.
+// EncryptedVariableDetail returns the audit detail "variable NAME id:ID sha256:DIGEST" for `text`,
+// the ciphertext of an encrypted variable. The digest distinguishes ciphertexts that have the same
+// ID, so an auditor can notice a different value that reuses a known ID. If the text is malformed,
+// the ID is omitted.
 func EncryptedVariableDetail(variable, text string) string {
 	detail := "variable " + variable
 	if v, err := encryptedvar.Parse(text); err == nil {

@@ -14,8 +14,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// EncryptionContext returns the encryption context that binds an encrypted variable to the given
-// pipeline variable.
+// EncryptionContext returns the context that binds a ciphertext to one variable of pipeline p, so
+// that the ciphertext cannot be used for another variable or pipeline.
 func EncryptionContext(v gate.View, p *fsm.Pipeline, variable string) encryptedvar.Target {
 	return encryptedvar.Target{Cluster: v.Cluster.ID, Vault: p.Vault, Pipeline: p.Name, Variable: variable}
 }
@@ -28,7 +28,8 @@ type OpenedValue struct {
 	Old       bool // whether the value is encrypted to an older pipeline key
 }
 
-// ID returns the ID by which the state machine checks for a revocation.
+// ID returns the ID of the encrypted variable. The state machine uses the ID to check whether the
+// variable was revoked.
 func (o *OpenedValue) ID() []byte {
 	id := o.Encrypted.ID()
 	return id[:]
@@ -50,10 +51,12 @@ func OpenEncrypted(a *gate.Attempt, p *fsm.Pipeline, variable, text string) (*Op
 		return reject("the value was not encrypted to a key of the pipeline %s/%s: encrypt it for this pipeline (`hizo pipeline key %s/%s`)",
 			p.Vault, p.Name, p.Vault, p.Name)
 	}
-	// The order of these reads matters. Revocation records are deleted when their variable expires,
-	// so read the revocation before the time: a revoked variable then appears as either revoked or
-	// expired. Read Store.KeyMark last, because it records expiries that must hold even if cluster
-	// time is set back.
+	// The order of these reads matters. A revocation record is deleted when its variable expires.
+	// Reading the revocation before the time ensures that a revoked variable appears as either
+	// revoked or expired.
+	//
+	// Read Store.KeyMark last. If cluster time is set back, the KeyMark records what had already
+	// expired, so that it stays expired.
 	id := encrypted.ID()
 	revocation := fsm.ObjEncryptedVariableRevocation(p.Vault, p.Name, id[:])
 	a.DependOn(revocation)

@@ -14,9 +14,9 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// This file expands references to all fields of a secret (hizo://VAULT/PATH#*) into variables.
-// Field names are encrypted and can differ between versions, so they are validated on every run,
-// after decryption.
+// This file expands wildcard references (hizo://VAULT/PATH#*) into one variable for each field of
+// the secret. Field names are encrypted and can differ between versions, so they are validated
+// after decryption, each time that a job runs.
 
 // StoredName returns the key under which a pipeline stores a variable, normally the variable's
 // name. For a wildcard reference (#*), the key is "*VAULT#PATH" with each '/' replaced by '#'. No
@@ -53,8 +53,9 @@ func NewFieldExpander(run *gate.Run) *FieldExpander {
 }
 
 // Expand returns one variable reference for each field of a secret. It skips fields that the
-// pipeline already declares as variables. Fields with reserved or invalid names are skipped with a
-// warning, so that write access to the secret is not enough to hijack or break a run.
+// pipeline already declares as variables. It also skips fields with reserved or invalid names, and
+// adds a warning to `out`. Otherwise anyone who can write the secret could hijack or break the job
+// by adding such a field.
 //
 // The errors fail every run until a user acts, so their reasons must not count as outages. If they
 // did, an agent would keep serving its earlier values, and miss all later changes of the pipeline.

@@ -14,8 +14,8 @@ const (
 	MaxIDTokenTTL     = 3600
 )
 
-// LoadAudiences returns the ID token audiences of a pipeline. The attempt is retried if they change
-// before it commits.
+// LoadAudiences returns the ID token audiences of a pipeline. If the audiences change before the
+// API call commits, the call is retried.
 func LoadAudiences(attempt *gate.Attempt, vault, pipeline string) (fsm.IDAudiences, error) {
 	object := fsm.ObjIDAudiences(vault, pipeline)
 	attempt.DependOn(object)
@@ -37,8 +37,8 @@ func LoadIDProvider(v gate.View) (fsm.IDProvider, error) {
 	return p, v.VerifyMAC(p, p.MAC, fsm.ObjIDProvider)
 }
 
-// SigningKey returns the ID token provider's URL and its current signing key. The attempt is
-// retried if the provider changes before it commits.
+// SigningKey returns the ID token provider's URL and its current signing key. If the provider
+// changes before the API call commits, the call is retried.
 func SigningKey(a *gate.Attempt) (string, fsm.IDKey, error) {
 	a.DependOn(fsm.ObjIDProvider)
 	p, err := LoadIDProvider(a.View)

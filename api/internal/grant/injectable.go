@@ -26,8 +26,8 @@ type Injectable struct {
 	home   string // vault of the workload, or of the pipeline that a user runs
 }
 
-// Prepare implements gate.Call.Prepare. It loads the caller's pipeline and the scopes of the
-// caller's policies, which Candidates needs.
+// Prepare implements gate.Call.Prepare. It loads the data that Candidates needs: the caller's
+// pipeline, and the secrets and vaults that the caller's policies may cover.
 func (in *Injectable) Prepare(a *gate.Attempt) (err error) {
 	if in.run, err = a.CallerRun(); err != nil {
 		return err
@@ -92,8 +92,9 @@ func (in *Injectable) named() map[string][]string {
 	return named
 }
 
-// Unshared returns the references of the caller's pipeline that lead to another vault without a
-// share. The attempt depends on the result.
+// Unshared returns the references in the caller's pipeline that point to a resource which another
+// vault has not shared with the caller's vault. If the shares change before the API call commits,
+// the call is retried.
 func (in *Injectable) Unshared(a *gate.Attempt) []string {
 	return slices.DeleteFunc(References(&in.run.Pipeline), func(reference string) bool {
 		return CheckShared(a, reference, in.home) == nil

@@ -13,9 +13,10 @@ import (
 	"github.com/hizo/hizo/transport/outbound"
 )
 
-// CheckRevealable returns a denial unless the caller may reveal the given secrets. It guards the
-// configuration of rotations and lease roles, which send secrets to a server. Without this check, a
-// caller could capture the secrets by naming a server of their own.
+// CheckRevealable checks that the caller may reveal the given secrets, and returns a denial
+// otherwise. It is used when a caller configures a rotation or a lease role, because those send
+// secrets to a server. Without this check, a caller could capture the secrets by naming their own
+// server.
 func CheckRevealable(a *gate.Attempt, kind string, secrets ...gate.Subject) error {
 	if kind == "generated" { // generated values are not sent to any server
 		return nil
@@ -32,13 +33,15 @@ func CheckRevealable(a *gate.Attempt, kind string, secrets ...gate.Subject) erro
 	return nil
 }
 
-// CheckAdminSecret calls CheckRevealable for a target's admin secret, given as VAULT/PATH.
+// CheckAdminSecret calls CheckRevealable for the secret that Hizo uses to log in to an external
+// server. The `admin` argument names that secret as VAULT/PATH.
 func CheckAdminSecret(a *gate.Attempt, kind, admin string) error {
 	vault, path, _ := strings.Cut(admin, "/")
 	return CheckRevealable(a, kind, gate.Subject{Resource: policy.Secret(vault, path), Name: admin})
 }
 
-// ParseAdmin parses the name of the admin secret of a rotation or a lease role in the given vault.
+// ParseAdmin parses the name of an admin secret, which a rotation or a lease role uses to log in to
+// an external server. The secret must be in the given vault.
 func ParseAdmin(vault, admin string) (name.Resource, error) {
 	r, err := name.ParseResource(admin)
 	if err == nil && r.Vault != vault {
@@ -48,8 +51,9 @@ func ParseAdmin(vault, admin string) (name.Resource, error) {
 	return r, err
 }
 
-// CheckAllowlist returns a denial if the vault is delegated, and its allowlist lacks one of the
-// destinations (see outbound.Allowlist.Check).
+// CheckAllowlist checks that a delegated (team-managed) vault has all the destinations on its
+// allowlist, and returns a denial otherwise. It returns nil for a vault that is not delegated. See
+// outbound.Allowlist.Check.
 func CheckAllowlist(ctx context.Context, a *gate.Attempt, vault string, destinations ...string) error {
 	d, delegated, err := a.FindDelegation(vault)
 	if err != nil || !delegated {
@@ -69,8 +73,9 @@ func CheckAllowlist(ctx context.Context, a *gate.Attempt, vault string, destinat
 // LookupTimeout limits the time for all DNS lookups of one check of an allowlist.
 const LookupTimeout = 5 * time.Second
 
-// RetiresUnix returns the time by which a rotation will retire the secret's old value, in Unix
-// seconds. It returns 0 unless the rotation is in its grace period.
+// RetiresUnix returns the time by which a rotation will invalidate the secret's old value, in Unix
+// seconds. That time exists only during the grace period, when the new value is current and the old
+// one is not retired yet. At other times it returns 0.
 func RetiresUnix(store *fsm.Store, r *fsm.Rotation) int64 {
 	if r.Attempt.State != fsm.RotationPromoted {
 		return 0

@@ -27,9 +27,9 @@ func Runners(store *fsm.Store, p *fsm.Pipeline) []string {
 	return runners
 }
 
-// ReleaseBody returns the cheapest Raft command that releases the given values to a client. The
-// most expensive command, fsm.Delivery, also tracks who received each value. That command is needed
-// only if a secret has a rotation or d.Lifetime is set.
+// ReleaseBody returns the cheapest Raft command that can authorize sending the values in d to a
+// client. The most expensive command, fsm.Delivery, also tracks who received each value. It is
+// needed only if a secret has a rotation or d.Lifetime is set.
 func ReleaseBody(store *fsm.Store, d fsm.Delivery) fsm.Body {
 	rotates := func(r fsm.Ref) bool { return store.Index(fsm.ObjRotation(r.Vault, r.Path)) != 0 }
 	switch {
@@ -56,8 +56,8 @@ func (r Reference) StoredRef() fsm.Ref {
 	return fsm.Ref{Vault: r.Vault, Path: r.Path, Version: uint32(r.Version)}
 }
 
-// OnOwnPipeline returns the authorization subject for the action "open" on the pipeline that the
-// caller runs.
+// OnOwnPipeline returns the authorization subject for the action "open" (decrypting encrypted
+// variables) on the pipeline that the caller runs.
 func OnOwnPipeline(a *gate.Attempt, run *gate.Run, detail string) gate.Subject {
 	if run.Name == "" {
 		t := gate.OnIdentity(policy.Open, a.Caller.Principal)
@@ -83,7 +83,7 @@ func SecretReferences(run *gate.Run) (refs []name.Reference) {
 }
 
 // RunnablePipelines returns the pipelines that the caller, or one of its groups, is allowed to run.
-// Unless vault is "", it returns only those of that vault.
+// A non-empty `vault` limits the result to that vault.
 func RunnablePipelines(a *gate.Attempt, vault string) (list []string) {
 	for grantee := range a.Caller.Grantees() {
 		list = append(list, a.Store.PipelinesRunBy(grantee)...)
@@ -91,8 +91,8 @@ func RunnablePipelines(a *gate.Attempt, vault string) (list []string) {
 	return slices.DeleteFunc(list, func(p string) bool { return vault != "" && name.VaultOf(p) != vault })
 }
 
-// VisiblePipelines yields the pipelines that the caller may list by a role, or may run. The other
-// arguments are those of fsm.Store.PipelinesAfter.
+// VisiblePipelines yields the pipelines that the caller's roles allow it to list, and the pipelines
+// that it may run. The `vault` and `after` arguments are as in fsm.Store.PipelinesAfter.
 func VisiblePipelines(a *gate.Attempt, vault, after string) (iter.Seq2[string, fsm.Pipeline], error) {
 	byRole, err := a.Vaults(policy.PipelineList)
 	if err != nil || byRole.Has(vault) {

@@ -9,8 +9,8 @@ import (
 	"github.com/hizo/hizo/fsm/fsmtest"
 )
 
-// Secrets without a rotation are read with the cheapest command, which does not record who received
-// them. During an upgrade, that command is used for all secrets.
+// Secrets without a rotation are read with the cheapest Raft command, which does not record who
+// received them. During an upgrade, that command is used for all secrets.
 func TestOnlyRotatedSecretsHaveRecipients(t *testing.T) {
 	store, err := fsm.Open(fsm.Options{Dir: "state", FS: vfs.NewMem()})
 	if err != nil {

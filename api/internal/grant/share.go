@@ -15,14 +15,15 @@ var shareSchemes = map[string]string{
 	fsm.ShareLeaseRole: name.LeaseScheme, fsm.ShareUpstream: name.ConnectScheme,
 }
 
-// SharedResource returns what a share covers, in the form that ParseShare accepts.
+// SharedResource returns the name of the resource that share n gives access to, in the form that
+// ParseShare accepts.
 func SharedResource(n fsm.ShareName) string {
 	return shareSchemes[n.Kind] + strings.TrimSuffix(n.Vault+"/"+n.Name, "/")
 }
 
-// ParseShare parses a share of a resource with a vault. The resource is hizo://VAULT,
-// hizo://VAULT/PATH, hizo-lease://VAULT/ROLE or hizo-connect://VAULT/NAME. The prefix hizo:// is
-// optional.
+// ParseShare parses a request to share `resource` with the vault named `with`. The resource is
+// hizo://VAULT, hizo://VAULT/PATH, hizo-lease://VAULT/ROLE or hizo-connect://VAULT/NAME. The prefix
+// hizo:// is optional.
 func ParseShare(resource, with string) (n fsm.ShareName, err error) {
 	if strings.Contains(resource, "#") {
 		return n, apierror.Invalid("resource", "a share covers all fields: leave out the part that begins with #")
@@ -65,8 +66,9 @@ func ResourceOf(reference string) policy.Resource {
 	return policy.Secret(vault, rest)
 }
 
-// CheckShared returns a denial unless the pipelines of a vault can use a valid reference. The
-// result does not depend on whether the reference's target exists.
+// CheckShared checks that the target of a reference is in the vault `with`, or is shared with that
+// vault. Otherwise it returns a denial. The reference must be valid. The result does not depend on
+// whether the target exists.
 func CheckShared(a *gate.Attempt, reference, with string) error {
 	r := ResourceOf(reference)
 	if shared, err := a.IsShared(r, with); shared || err != nil {

@@ -34,8 +34,8 @@ func FindUpstream(a *gate.Attempt, n name.Upstream) (fsm.Upstream, bool, error) 
 	return u, true, a.VerifyMAC(u, u.MAC, object)
 }
 
-// CheckUpstreamCredentials returns a denial unless the caller may reveal the upstream's secrets. It
-// is called when a user configures or tests an upstream.
+// CheckUpstreamCredentials checks that the caller may reveal the upstream's secrets, and returns a
+// denial otherwise. It is called when a user configures or tests an upstream.
 func CheckUpstreamCredentials(a *gate.Attempt, u fsm.Upstream) error {
 	if u.Secret != "" {
 		if err := CheckAdminSecret(a, "", u.Vault+"/"+u.Secret); err != nil {
@@ -118,9 +118,10 @@ func (u *UpstreamUse) Prepare(a *gate.Attempt) error {
 	return err
 }
 
-// RecordRelease makes the audit record name the released secret or lease role instead of the
-// upstream, because auditors search by that name. Authorization is not affected. The `what`
-// argument is the secret's path or the role's name, or empty if nothing is released.
+// RecordRelease changes the call's audit record to name the secret or lease role whose credential
+// is sent to the client, instead of the upstream. Auditors search by that name. Authorization is
+// not affected. The `what` argument is the secret's path or the role's name, or "" if no credential
+// is sent.
 func (u *UpstreamUse) RecordRelease(a *gate.Attempt, what string) {
 	if what != "" {
 		a.Subjects[0].Name, a.Subjects[0].Detail = u.Name.Vault+"/"+what, auditquery.DetailThrough+u.Name.String()
@@ -129,9 +130,8 @@ func (u *UpstreamUse) RecordRelease(a *gate.Attempt, what string) {
 	}
 }
 
-// CheckUsable returns an error if the upstream does not exist. For `hizo upstream check`, it also
-// returns an error unless the caller may reveal the upstream's credential. Call it before using the
-// upstream.
+// CheckUsable checks that the upstream exists. For `hizo upstream check`, it also checks that the
+// caller may reveal the upstream's credential. Call it before using the upstream.
 func (u *UpstreamUse) CheckUsable(a *gate.Attempt) error {
 	if !u.Found {
 		return request.UpstreamNotFound(u.Name)
@@ -151,7 +151,7 @@ func (u *UpstreamUse) PrepareLease(a *gate.Attempt) error {
 	return err
 }
 
-// PrepareRenewal is like Prepare, for a lease renewal, which releases no credential.
+// PrepareRenewal is like Prepare, but for a lease renewal, which sends no credential to the client.
 func (u *UpstreamUse) PrepareRenewal(a *gate.Attempt) error {
 	err := u.Prepare(a)
 	if err == nil {
@@ -160,8 +160,8 @@ func (u *UpstreamUse) PrepareRenewal(a *gate.Attempt) error {
 	return err
 }
 
-// CheckLeaseRole denies any lease role other than the one configured for the upstream. The receiver
-// is nil for a lease without an upstream.
+// CheckLeaseRole returns a denial if `role` is not the lease role that is configured for the
+// upstream. A nil u means that the lease involves no upstream, and always passes.
 func (u *UpstreamUse) CheckLeaseRole(a *gate.Attempt, role string) error {
 	if u == nil {
 		return nil
@@ -204,9 +204,11 @@ func SetConsumerSubjects(a *gate.Attempt, subjects []gate.Subject) error {
 	return nil
 }
 
-// ConsumerSubject takes the subject for consuming a secret, and returns the subject to authorize.
-// A consumer needs access to the secret: it must be allowed to inject the secret, or to connect to
-// an upstream that uses it. Otherwise `access` is false, and the policies deny the returned subject.
+// ConsumerSubject returns the subject to authorize when the caller reports that it uses the secret
+// in t. The `access` result is true if the caller may inject the secret, or may connect to an
+// upstream that uses the secret. If `access` is false, the returned subject is one that the
+// policies deny.
+//
 // Call Attempt.CallerRun first.
 func ConsumerSubject(a *gate.Attempt, t gate.Subject) (_ gate.Subject, access bool, err error) {
 	a.MarkGranted(&t)

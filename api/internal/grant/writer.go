@@ -9,9 +9,12 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// OnSecretList returns the subject for listing the secrets whose paths have a prefix. If only roles
-// that are limited to a path allow a part of that list, it also returns their paths. The list must
-// then be limited to the secrets at or below these paths.
+// OnSecretList returns the authorization subject for listing the secrets whose paths start with
+// `prefix`.
+//
+// A caller who may not list the whole prefix can still have roles that are limited to paths within
+// it. In that case `only` holds those paths, and the list must be limited to the secrets at or
+// below them.
 func OnSecretList(a *gate.Attempt, vault, prefix string) (t gate.Subject, only []string, err error) {
 	t = gate.Subject{Action: policy.List, Resource: policy.Folder(vault, prefix), Name: vault}
 	paths, err := a.RolePaths(vault)
@@ -22,14 +25,16 @@ func OnSecretList(a *gate.Attempt, vault, prefix string) (t gate.Subject, only [
 	if all, err := a.Allows(t); all || err != nil {
 		return t, nil, err
 	}
-	// Policies see only the vault, so the decision for one path holds for the others.
+	// Authorizing the first path is enough. Policies see only the vault, so all paths would get the
+	// same decision.
 	t.Resource = policy.Folder(vault, paths[0]+"/")
 	return t, paths, nil
 }
 
-// PipelinesAffected returns the pipelines, as VAULT/NAME, that use a secret which a Writer's role
-// binding covers: directly, or as the credential of an upstream. If such a secret is shared with a
-// vault that is not in `visible`, the entry VAULT/* stands for that vault's pipelines.
+// PipelinesAffected returns the pipelines, as VAULT/NAME, that use a secret which the Writer role
+// binding b can change. A pipeline may use the secret directly, or as the credential of an
+// upstream. If the secret is shared with a vault that is not in `visible`, the single entry VAULT/*
+// replaces that vault's pipelines.
 func PipelinesAffected(store *fsm.Store, b *fsm.RoleBinding, visible gate.Vaults) (list []string) {
 	covers := func(r policy.Resource) bool {
 		if r.Kind() == "upstream" {

@@ -51,8 +51,10 @@ func WithCertificate(ctx context.Context, req *hizov1.LoginCertificateRequest) (
 		if l.Account, err = name.ParsePrincipal(c.Principal); err != nil {
 			return false, err
 		}
-		// Once a record has expired, another team can register the same key from its old request. The
-		// key's owner must not be logged in as that team's workload.
+		// Also require the certificate's name to match the stored record. After a record expires,
+		// another team can register the same key by resubmitting the old certificate signing
+		// request. Without the name check, the key's owner would then be logged in as that team's
+		// workload.
 		if c.Expires <= a.Now || chain[0].Subject.CommonName != c.Principal {
 			return false, nil
 		}

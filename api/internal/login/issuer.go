@@ -105,8 +105,9 @@ func federatedLogin(
 		if why, ok := issuer.Reason(err); ok {
 			l.DenialReason = string(why)
 			if why == issuer.NoKeys {
-				// Clients stop serving when their credential is rejected, so an outage of the
-				// provider must not look like that.
+				// The provider's keys are unavailable. Report that as an outage rather than as a
+				// rejected credential, because clients stop serving when their credential is
+				// rejected.
 				l.DenialError = apierror.Newf(hizov1.ReasonTarget,
 					"%s, so the credential was not checked: try again, and see `hizo auth issuer list`", why)
 			}
@@ -115,7 +116,8 @@ func federatedLogin(
 		if err != nil {
 			return false, err
 		}
-		// Depend on this binding only, so that changes by other teams cannot make the login stale.
+		// Retry the login only if this one binding changes. If the login depended on all bindings,
+		// other teams could force retries by changing theirs.
 		a.DependOnIndex(fsm.ObjClaimBinding(found.Binding.Name), found.Binding.Changed)
 		if found.Issuer.Kind == issuer.SPIFFE {
 			l.Method = gate.MethodSPIFFE
@@ -155,9 +157,10 @@ func unverifiedText(text string) string {
 	return fmt.Sprintf("sha256:%x", sha256.Sum256([]byte(text)))
 }
 
-// auditClaims returns the claims for the encrypted part of a login's audit record. After a
-// successful login, these are the claims that matched the binding. After a failed login, they
-// describe the identity that the client presented.
+// auditClaims returns the claims for the encrypted part of a login's audit record. For a successful
+// login, these are the claims that matched the claim binding (the rule that maps an external
+// identity to a workload). For a failed login, they describe the identity that the client
+// presented.
 func auditClaims(e *federation.Evidence, p *federation.Proof) map[string]string {
 	out := make(map[string]string)
 	switch {

@@ -9,7 +9,8 @@ import (
 	"github.com/hizo/hizo/api/apierror"
 )
 
-// clientKeySize is the length of the random key that identifies the retries of a one-time login.
+// clientKeySize is the length in bytes of a login request's client_key. This random key lets the
+// server recognize the same client when it retries a login with a one-time credential.
 const clientKeySize = 32
 
 // ClientKey validates the random client_key of a login request, and returns its hash.

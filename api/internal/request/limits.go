@@ -27,12 +27,14 @@ type Limits struct {
 
 	Streams   uint32        // maximum number of concurrent calls per connection
 	Handshake time.Duration // timeout of a TLS handshake
-	// New connections wait in queues before their TLS handshake. Turns is the number of connections
-	// that each queue admits at a time. The default is 16 per CPU, and at least 32.
+	// Turns is the number of connections that each handshake queue admits at a time. New
+	// connections wait in these queues before their TLS handshake. The default is 16 per CPU, and
+	// at least 32.
 	Turns int
 	Tails int // maximum number of open streams that tail or export the audit log
-	// Probes limits the running calls that contact another server on demand: sink tests, dry runs of
-	// rotations, checks of the SSO provider and backup listings. One principal may use a quarter.
+	// Probes limits the number of concurrent calls that make this node contact another server:
+	// audit sink tests, dry runs of rotations, checks of the SSO provider, and backup listings. One
+	// principal may use a quarter of the limit.
 	Probes int
 	// maximum number of calls that wait for a leader; further calls are rejected immediately
 	Waits int
@@ -50,8 +52,7 @@ type Limits struct {
 	LeaderlessWatch        time.Duration // watches are closed if the node has no leader for this long
 	Heartbeat              time.Duration // interval of keep-alive comments in server-sent events
 
-	// For each of the next four limits, half of the slots are reserved for recently authenticated
-	// clients.
+	// Half of each of the next four limits is reserved for recently authenticated clients.
 	Connections          int // open connections
 	Queued               int // connections that wait for their TLS handshake
 	UnauthenticatedCalls int // concurrent calls without a valid token
@@ -60,11 +61,12 @@ type Limits struct {
 	Ceremonies int
 	Health     int // concurrent health checks; limited separately from other calls
 
-	// time allowed for receiving a request, or each 16 KiB of it if the client is authenticated
+	// time allowed for receiving a whole request; an authenticated client gets this much time for
+	// each 16 KiB
 	RequestReadTimeout time.Duration
 	// time allowed for an unauthenticated call after its message has arrived
 	UnauthenticatedCallTimeout time.Duration
-	// maximum lifetime of a connection if no client in its network has logged in recently
+	// maximum lifetime of a connection that comes from a network without a recent login
 	UnauthenticatedConnectionTimeout time.Duration
 	// Credit is the CPU time that the requests from one client network may use in a burst. It
 	// applies only to networks without a recent login. Password hashing has a separate budget of

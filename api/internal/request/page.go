@@ -74,8 +74,8 @@ func SortedAfter[T any](items []T, after string, cursor func(T) string) iter.Seq
 	}
 }
 
-// IterateIndex turns a paginated store lookup into a sequence of items with their cursors. It reads
-// one item at a time, because the lookup returns a cursor only for the last item of each page.
+// IterateIndex turns the paginated store lookup `read` into a sequence of items with their cursors.
+// It requests pages of one item, because `read` returns a cursor only for the last item of a page.
 func IterateIndex[T any](after string, read func(after string, limit int) ([]T, string)) iter.Seq2[string, T] {
 	return func(yield func(string, T) bool) {
 		for cursor := after; ; {
@@ -117,9 +117,9 @@ func MostUrgent[M proto.Message](l *Limits, items []M, urgent func(M) bool) (kep
 	return kept, uint32(len(items) - len(kept))
 }
 
-// ListInVaults authorizes a list of one vault, or of all vaults of the caller if vault is "". It
-// passes the items of those vaults to `collect`. The `list` argument is a method like
-// (*fsm.Store).WorkloadsAfter.
+// ListInVaults authorizes a list call for one vault, or for all of the caller's vaults if `vault`
+// is "". It then reads the items of those vaults with `list`, and passes them to `collect`. The
+// `list` argument is a method like (*fsm.Store).WorkloadsAfter.
 func ListInVaults[T, R any](
 	ctx context.Context, g *gate.Gate, action policy.Action, vault, after string,
 	list func(s *fsm.Store, vault, after string) iter.Seq2[string, T],

@@ -64,7 +64,7 @@ func Truncate(text string, most int) string {
 	return strings.ToValidUTF8(text[:most], "") + "…"
 }
 
-// MaxClaimBytes is the number of bytes of a JWT claim that an audit record shows at most.
+// MaxClaimBytes is the maximum length of a JWT claim in an audit record, in bytes.
 const MaxClaimBytes = 512
 
 // FormatTime formats Unix milliseconds as RFC 3339 in UTC.

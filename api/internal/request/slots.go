@@ -10,28 +10,29 @@ import (
 // AdmissionKey is the context key under which the server stores the Admission of a call.
 type AdmissionKey struct{}
 
-// Admission is the server's handle of a running call.
+// Admission lets a service abort a running call that the server has admitted.
 type Admission interface {
 	// Abort cancels the call with the reason OVERLOADED and the given text. It does not block.
 	Abort(why string)
 }
 
-// Slots shares a limited resource, such as open watches, fairly among principals. When all of it is
-// in use, the oldest call of the principal that holds most is aborted in favor of a principal that
-// holds less. So a few principals cannot lock the others out. A delegated vault counts as one
-// principal, and may hold its quota.
+// Slots shares a limited resource, such as open watches, fairly among principals. When the resource
+// is exhausted, a principal with low usage can displace the principal with the highest usage, whose
+// oldest call is aborted. A few principals therefore cannot lock out the rest.
+//
+// A delegated (team-managed) vault is treated as one principal, whose limit is the vault's quota.
 type Slots struct {
 	*limit.Pool
 	full string
 }
 
-// NewSlots returns Slots with the capacity `all`, of which one principal may hold `each`. The text
-// `full` tells clients what is exhausted.
+// NewSlots returns Slots with a total capacity of `all` units and a limit of `each` units per
+// principal. The `full` argument is the error text that clients get when the resource is exhausted.
 func NewSlots(all, each int, full string) Slots { return Slots{limit.NewPool(all, each), full} }
 
-// Acquire takes size units for the call of ctx, without waiting. Call it after authorization, and
-// release the slot when the work has ended. If there is no room, the error has the reason
-// OVERLOADED and the slot is nil.
+// Acquire reserves `size` units for the call that ctx belongs to. It does not wait: if there is no
+// room, it returns a nil slot and an error with the reason OVERLOADED. Call it after authorization,
+// and release the slot when the work has ended.
 func (s Slots) Acquire(ctx context.Context, who gate.Account, size int) (*limit.Slot, error) {
 	slot, ok := s.TakeWithin(who.Quota(), who.Client(), size, func() {
 		if a, ok := ctx.Value(AdmissionKey{}).(Admission); ok {

@@ -16,8 +16,9 @@ func OnBinding(action policy.Action, n string) gate.Subject {
 	return gate.Subject{Action: action, Resource: policy.Vault(name.VaultOf(n)), Name: "binding/" + n}
 }
 
-// OnVaults returns the authorization subject for a list of one vault, or of all vaults of the caller
-// if vault is "". Build the list from gate.Result.Vaults.
+// OnVaults returns the authorization subject for a list call on one vault, or on all of the
+// caller's vaults if `vault` is "". After authorization, gate.Result.Vaults returns the vaults to
+// include in the list.
 func OnVaults(action policy.Action, vault string) (gate.Subject, error) {
 	if _, err := name.Vault(vault); err != nil && vault != "" {
 		return gate.Subject{}, err

@@ -13,9 +13,9 @@ import (
 	"github.com/hizo/hizo/api/name"
 )
 
-// MinLen is the length in bytes below which a line or an encoding of a secret is not masked.
-// Without this minimum, a JSON secret with the line "}" would cause every "}" in the output to be
-// masked.
+// MinLen is the minimum length, in bytes, that a line or an encoding of a secret must have to be
+// masked. Without this minimum, a JSON secret with the line "}" would cause every "}" in the output
+// to be masked.
 const MinLen = 4
 
 // Of returns the other forms in which a value may appear: its lines, and its base64, URL,

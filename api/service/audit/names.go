@@ -17,11 +17,13 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// This file rejects audit queries with a mistyped name. Such a query would find nothing, and the
-// auditor would wrongly conclude that no access took place. A name is valid if it occurs in the
-// cluster's state or in any audit record. For a team, only the names in its own vaults count.
+// This file rejects audit queries that contain a mistyped name. Such a query would find nothing,
+// and the auditor would wrongly conclude that no access took place. A name is valid if it occurs in
+// the cluster's state or in any audit record. If the caller can query only certain vaults, only the
+// names in those vaults are considered.
 
-// maxCandidates limits the names of one kind that are searched for a spelling suggestion.
+// maxCandidates is the maximum number of known names of one kind to consider when suggesting a
+// spelling correction.
 const maxCandidates = 10_000
 
 // auditSynonyms maps terms from other tools to those of the audit log.
@@ -35,9 +37,9 @@ var auditSynonyms = map[string][]string{
 // maxTypos is the largest edit distance that still counts as a typo.
 const maxTypos = 2
 
-// unknownName returns the error for an unknown filter value, with spelling suggestions. The value
-// may be a secret that was pasted by mistake, so the error quotes it only if it is a synonym or a
-// misspelling of a known value.
+// unknownName returns the error for an unknown filter value, with spelling suggestions. The error
+// quotes the value only if it is a synonym or a misspelling of a known value. Any other value might
+// be a secret that was pasted by mistake.
 func unknownName(filter, word string, known []string) *apierror.Error {
 	meant, typos := auditSynonyms[strings.ToLower(word)], 0
 	if len(meant) == 0 || !slices.Contains(known, meant[0]) {
@@ -61,7 +63,8 @@ func checkWord(filter, word string, known ...string) error {
 	return unknownName(filter, word, known)
 }
 
-// checkInLog returns an "unknown name" error for a filter value if the query finds no audit record.
+// checkInLog checks that the filter value `word` occurs in the audit log. If `query` finds no
+// record, it returns an "unknown name" error with suggestions from `known`.
 func (q *auditRequest) checkInLog(filter, word string, query fsm.AuditQuery, known func() []string) error {
 	for _, err := range auditquery.FindRecords(q.ctx, q.Store, query, 0, 0, 0) {
 		return err
@@ -115,7 +118,8 @@ func (q *auditRequest) checkPrincipal(principal string) error {
 		query.Resources, query.Actions, query.Where = q.ownValues(), auditquery.ReleaseActions(), auditquery.IsRelease
 	}
 	return q.checkInLog("principal", principal, query, func() (near []string) {
-		// The caller may have omitted the kind or the vault, so also compare the names without them.
+		// The caller may have omitted a prefix such as "user/" or "workload/VAULT/", so also match
+		// against the names without their prefixes.
 		byName := map[string][]string{}
 		for _, p := range q.principals() {
 			for rest, more := p, true; more; _, rest, more = strings.Cut(rest, "/") {
@@ -130,8 +134,9 @@ func (q *auditRequest) checkPrincipal(principal string) error {
 	})
 }
 
-// principals returns the spelling candidates for a principal. A team gets only its own workloads,
-// and the users who have a role in its vaults.
+// principals returns the principal names to use for spelling suggestions. A caller who can query
+// only certain vaults gets only the workloads of those vaults, and the users who have a role in
+// them.
 func (q *auditRequest) principals() (all []string) {
 	for n := range gate.InVaults(q.vaults, "", q.Store.WorkloadsAfter) {
 		if all = append(all, "workload/"+n); len(all) > maxCandidates {
@@ -281,8 +286,8 @@ func (q *auditRequest) checkWho(req *hizov1.WhoRequest) error {
 	return cmp.Or(q.checkPrincipal(req.Principal), q.checkField(vault, path, req.Field))
 }
 
-// checkField returns an error unless the field name occurs in a readable version of the secret,
-// among a pipeline's variables, or in an audit record.
+// checkField checks that a field name is known. The name must occur in a readable version of the
+// secret, among a pipeline's variables, or in an audit record.
 func (q *auditRequest) checkField(vault, path, field string) error {
 	if field == "" {
 		return nil

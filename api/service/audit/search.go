@@ -38,7 +38,8 @@ type auditRequest struct {
 	gate *gate.Gate
 	call gate.Call
 	req  pagedRequest
-	// the vaults whose values and workloads the caller may ask about; never empty
+	// vaults are the vaults whose secret values and workloads the caller may query. It is never
+	// empty.
 	vaults gate.Vaults
 }
 
@@ -46,8 +47,8 @@ type auditRequest struct {
 // cluster time.
 const clientClockAhead = 5 * time.Minute
 
-// beginRequest authorizes and audits a query. It also checks the length of the given filter
-// strings.
+// beginRequest authorizes an audit query and records it in the audit log. It also checks the length
+// of each string in `filters`.
 func (s *Service) beginRequest(
 	ctx context.Context, t gate.Subject, detail string, req pagedRequest, continuation []byte, filters ...string,
 ) (*auditRequest, error) {
@@ -64,8 +65,8 @@ func (s *Service) beginRequest(
 		return nil, err
 	}
 	if since := req.GetSinceUnixMs(); since > res.Now+clientClockAhead.Milliseconds() {
-		// Reject a start time in the future, unless some records are dated that late. Such records
-		// exist if the cluster's clock was once ahead.
+		// The start time is in the future. Reject it if no record has a timestamp that late.
+		// Records with future timestamps can exist if the cluster's clock was once ahead.
 		if spans, failed := res.Store.AuditSpans(since, 0); failed == nil && len(spans) == 0 {
 			return nil, apierror.Invalid("since_unix_ms", "%s is in the future: the cluster's time is %s",
 				request.FormatTime(since), request.FormatTime(res.Now))
@@ -81,9 +82,12 @@ func (s *Service) beginRequest(
 // clusterWide reports whether the caller may ask about all vaults.
 func (q *auditRequest) clusterWide() bool { return q.vaults.Has("") }
 
-// ownValues returns the resource filter for the values in the caller's vaults. Use it only to search
-// for releases. Other records can have a principal as their resource, which matches the filter of a
-// vault named "user" or "workload".
+// ownValues returns resource prefixes that match the secret values in the caller's vaults, or nil
+// if the caller may query all vaults.
+//
+// Use the prefixes only to search for records of values being handed out. In other records, the
+// resource can be a principal such as "user/alice", which would match the prefix of a vault named
+// "user" or "workload".
 func (q *auditRequest) ownValues() (prefixes []string) {
 	if q.clusterWide() {
 		return nil
@@ -105,12 +109,12 @@ func (q *auditRequest) records(query fsm.AuditQuery) iter.Seq2[fsm.AuditRecord, 
 		q.req.GetBefore())
 }
 
-// fillResultPage converts audit records to rows with the `row` function, which returns nil to skip
-// a record. It stops when the page is full or after SearchBudget records. The next page starts
-// below the sequence number `next`, which is 0 on the last page.
+// fillResultPage builds one page of results. It converts each audit record with the `row` function,
+// which returns nil to skip the record. It stops when the page is full or after SearchBudget
+// records. The next page starts below the sequence number `next`, which is 0 on the last page.
 //
-// A record that covers several actions yields several rows. They always stay on one page, so a page
-// with a single record may exceed the limit.
+// A record that covers several actions yields several rows, which are never split across pages. A
+// page with a single record may therefore exceed the limit.
 func fillResultPage[R proto.Message](
 	l *request.Limits, asked uint32, records iter.Seq2[fsm.AuditRecord, error], row func(fsm.AuditRecord) (R, error),
 ) (rows []R, next uint64, err error) {
@@ -145,7 +149,8 @@ func fillResultPage[R proto.Message](
 			}
 			rows = append(rows, r)
 		}
-		// PartNumber 0 is the last item of each record, so the page may end here.
+		// A record with several parts is yielded as several items, ending with PartNumber 0. End
+		// the page only there, so that no record is split.
 		if budget--; full() && rec.PartNumber == 0 {
 			return rows, rec.Seq, nil
 		}

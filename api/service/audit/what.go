@@ -27,8 +27,9 @@ const longestLogin = 24 * time.Hour
 
 // What lists the secret values that a principal received. Each value appears at most once per page.
 //
-// A vault's SecurityEngineer sees everything that the vault's workloads received. For a user or a
-// node, they see only the values of their own vaults, and those that their pipelines were given.
+// A vault's SecurityEngineer sees every value that the vault's workloads received. If the principal
+// is a user or a node, the SecurityEngineer sees only values that belong to their own vaults or
+// were delivered to those vaults' pipelines.
 func (s *Service) What(ctx context.Context, asked *hizov1.WhatRequest) (*hizov1.WhatResponse, error) {
 	req := proto.CloneOf(asked)
 	req.Limit, req.Continuation = 0, nil
@@ -38,7 +39,8 @@ func (s *Service) What(ctx context.Context, asked *hizov1.WhatRequest) (*hizov1.
 	who, _ := name.ParsePrincipal(req.Principal) // checkPrincipal reports an invalid name
 	t := gate.OnVault(policy.AuditReleases, who.Vault())
 	t.Name = "" // the record's detail names the principal
-	// filtering by claim reads the encrypted part of audit records, which needs this permission
+	// Filtering by claim reads the encrypted part of audit records, so it requires the AuditRead
+	// permission.
 	if req.Claim != "" {
 		t = gate.OnSystem(policy.AuditRead)
 	}
@@ -79,7 +81,8 @@ func (s *Service) What(ctx context.Context, asked *hizov1.WhatRequest) (*hizov1.
 		}
 		foreign := !q.vaults.Has(name.VaultOf(r.Resource))
 		if upstream := auditquery.UpstreamOf(r.Detail); foreign && upstream != "" {
-			// Only the upstream was shared, not the name of its credential.
+			// The other vault shared only the upstream, so report the upstream and hide the name of
+			// the credential behind it.
 			r.Resource, r.Field, r.Version = upstream, "", 0
 		}
 		key := fmt.Sprintf("%s@%d#%s:%s", r.Resource, r.Version, r.Field, r.Id)
@@ -87,8 +90,8 @@ func (s *Service) What(ctx context.Context, asked *hizov1.WhatRequest) (*hizov1.
 			return nil, nil
 		}
 		if tokens != nil {
-			// Skip the record if its caller's token lacks the requested claim. If the record cannot
-			// be decrypted, the token is unknown, so keep the record.
+			// Skip the record if the token that made the recorded request lacks the requested
+			// claim. Keep a record that cannot be decrypted, because its token is unknown.
 			if part, err := q.ReadPrivate(rec); err == nil && tokens[loginKey(rec, part.Claims)] == 0 {
 				return nil, nil
 			}
@@ -136,7 +139,8 @@ func loginKey(rec fsm.AuditRecord, claims map[string]string) string {
 // used, to avoid decrypting records outside that period.
 func (q *auditRequest) loginTimeRange(tokens map[string]int64) (since, until int64) {
 	since, until = q.req.GetSinceUnixMs(), q.req.GetUntilUnixMs()
-	// cluster time was once set back, so record timestamps are not in order
+	// Keep the full range if there is no token filter, or if cluster time was ever set back. In the
+	// latter case, record timestamps are not in order.
 	if tokens == nil || q.Store.Index(fsm.ObjClock) != 0 {
 		return since, until
 	}
@@ -209,8 +213,9 @@ func (q *auditRequest) markRetired(values []*hizov1.ReceivedValue) error {
 	return nil
 }
 
-// versionValidity infers from a version's history whether the version is still valid. It never
-// compares secret values, because a caller could use the result to confirm a guessed value.
+// versionValidity infers from a secret's version history whether the version that r delivered is
+// still valid. It never compares secret values, because a caller could use the result to confirm a
+// guessed value.
 func versionValidity(store *fsm.Store, r *hizov1.Release, retired []uint32) (state, remedy, why string) {
 	vault, path, _ := strings.Cut(r.Resource, "/")
 	head, _ := store.Secret(vault, path)
@@ -236,8 +241,8 @@ func versionValidity(store *fsm.Store, r *hizov1.Release, retired []uint32) (sta
 	return "unknown", remedy, "replaced or deleted manually: its server or a newer version may still have the value"
 }
 
-// isLease reports whether r records the release of a lease's credential, either to a client or for
-// a proxied connection to an upstream server.
+// isLease reports whether r records that a lease's credential was handed out, either to a client or
+// to the proxy for a connection to an upstream server.
 func isLease(r *hizov1.Release) bool {
 	return r.How == auditquery.HowLease ||
 		(r.How == auditquery.HowConnect || r.How == auditquery.HowCheck) && r.Id != ""

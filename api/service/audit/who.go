@@ -18,8 +18,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Who lists who received a secret, a lease role's credentials, or a pipeline's encrypted variables.
-// That includes the jobs of other vaults that received the value through a share.
+// Who lists the principals that received a secret, a lease role's credentials, or a pipeline's
+// encrypted variables. The list includes jobs in other vaults with which the value was shared.
 func (s *Service) Who(ctx context.Context, asked *hizov1.WhoRequest) (*hizov1.WhoResponse, error) {
 	req := proto.CloneOf(asked)
 	req.Limit, req.Continuation = 0, nil
@@ -87,8 +87,10 @@ func (s *Service) Who(ctx context.Context, asked *hizov1.WhoRequest) (*hizov1.Wh
 	return out, nil
 }
 
-// hideForeignRun removes the details of a release to a job of a vault that the caller cannot query.
-// A team that shares a value learns who received it, but not the other team's pipelines or groups.
+// hideForeignRun clears the pipeline and detail fields of r if the recipient is a job of a vault
+// that the caller may not query. A job is a workload, or a user who runs a pipeline. A team that
+// shares a secret thus learns who received it, but not the names of the other team's pipelines or
+// groups.
 func (q *auditRequest) hideForeignRun(r *hizov1.Release) {
 	recipient, _ := name.ParsePrincipal(r.Principal)
 	if vault := cmp.Or(recipient.Vault(), name.VaultOf(r.AsPipeline)); vault != "" && !q.vaults.Has(vault) {

@@ -41,8 +41,8 @@ func (s *Service) Login(ctx context.Context, req *hizov1.LoginRequest) (*hizov1.
 	})
 }
 
-// verifyThrottled checks a password if the client's network has CPU budget left. Only wrong
-// passwords count against that budget.
+// verifyThrottled checks a password, provided that the client's network has not used up its CPU
+// budget for password hashing. Only wrong passwords are charged to that budget.
 func (s *Service) verifyThrottled(ctx context.Context, from netip.Addr, hash string, password []byte) (bool, error) {
 	if !s.passwordBudget.Allows(from) {
 		return false, apierror.RateLimited(20 * time.Second)

@@ -57,9 +57,10 @@ func (s *Service) Renew(ctx context.Context, req *hizov1.RenewRequest) (*hizov1.
 func (s *Service) WhoAmI(ctx context.Context, _ *hizov1.WhoAmIRequest) (*hizov1.WhoAmIResponse, error) {
 	res, err := s.gate.Do(ctx, &gate.Call{Prepare: func(a *gate.Attempt) error {
 		a.Subjects = []gate.Subject{gate.OnSystem(policy.WhoAmI)}
-		// Exempt the SecurityEngineers and Writers of any vault from the stricter rate limit for
-		// calls that need no permission, because Vault clients call WhoAmI before each request.
-		// That limit protects the audit log, which they could already flood by using secrets.
+		// Vault clients call WhoAmI before each request. So a caller who is a SecurityEngineer or
+		// Writer in any vault is exempt from the stricter rate limit on calls that need no
+		// permission. That limit only protects the audit log, and these callers could already flood
+		// the log by using secrets.
 		roles, err := a.RolesIn(gate.OnVault(policy.VaultList, ""))
 		a.Entitled = slices.Contains(roles, policy.SecurityEngineer) || slices.Contains(roles, policy.Writer)
 		return err

@@ -45,7 +45,8 @@ func (s *Service) ApproveAccess(
 	}
 	var out *hizov1.ApproveAccessResponse
 	err := s.gate.Ceremony(ctx, func(a *gate.Attempt) (fsm.Body, []fsm.Audit, error) {
-		// retry if the cluster object changes, because it determines which Shamir shares are valid
+		// Retry if the cluster object changes, because that object determines which Shamir shares
+		// are valid.
 		a.DependOn(fsm.ObjCluster)
 		a.DependOn(fsm.ObjAccess)
 		who, err := s.verifyShare(ctx, req.GetShare())
@@ -98,8 +99,8 @@ func (s *Service) ApproveAccess(
 	return out, nil
 }
 
-// verifyShare checks a key holder's Shamir share. Invalid shares are counted in the audit log, as
-// for Unseal.
+// verifyShare checks a key holder's Shamir share. As in Unseal, the audit log records the number of
+// invalid shares.
 func (s *Service) verifyShare(ctx context.Context, text string) (cluster.ShareHolder, error) {
 	who, err := cluster.ShareHolder{}, error(shares.ErrText)
 	if len(text) <= maxShareText {

@@ -15,9 +15,9 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Attest asks a member to prove that its keys are held in a TPM. The caller chooses which TPM
-// vendors to trust, so the audit record names the vendor's certificate as well as the key and the
-// TPM.
+// Attest asks a member to prove that its keys are held in a TPM. The audit record names the key and
+// the TPM. It also names the TPM vendor's certificate, because the caller chooses which vendors to
+// trust.
 func (s *Service) Attest(ctx context.Context, req *hizov1.AttestRequest) (*hizov1.AttestResponse, error) {
 	if _, err := name.Node(req.GetNode()); err != nil {
 		return nil, err

@@ -18,7 +18,7 @@ import (
 )
 
 // createFirstLink stores a one-time link for the first SecurityEngineer, and returns the link's
-// code. On failure it returns "", because Init must not fail before it has returned the key
+// code. On failure it returns "" instead of an error, because Init must still return the key
 // holders' shares.
 func (s *Service) createFirstLink(ctx context.Context) string {
 	code := auth.NewToken(auth.LinkCode)

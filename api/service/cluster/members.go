@@ -21,8 +21,9 @@ import (
 // Limits for membership changes.
 const (
 	maxStabilize = time.Hour
-	// minCleanUp is the shortest delay that can be set for removing unreachable members. It is long
-	// enough for a node restart, but maybe not for an upgrade. See docs/operate/membership.md.
+	// minCleanUp is the shortest configurable delay before an unreachable member is removed. The
+	// delay is long enough for a node restart, but may be too short for an upgrade. See
+	// docs/operate/membership.md.
 	minCleanUp = 30 * time.Second
 	maxCleanUp = 366 * 24 * time.Hour
 
@@ -122,7 +123,8 @@ func (s *Service) CreateJoinToken(
 }
 
 // Approve allows a member to hold a share of the root key. The request must include the member's
-// key fingerprint, in case a different node has joined under the same name.
+// key fingerprint, so that a different node that joined under the same name is not approved by
+// mistake.
 func (s *Service) Approve(ctx context.Context, req *hizov1.ApproveRequest) (*hizov1.Member, error) {
 	if _, err := name.Node(req.GetNode()); err != nil {
 		return nil, err
@@ -217,7 +219,7 @@ func (s *Service) Promote(ctx context.Context, req *hizov1.PromoteRequest) (*hiz
 	})
 }
 
-// Demote makes a voter a non-voter, unless too few of the other voters are reachable.
+// Demote makes a voter a non-voter. It fails if too few of the other voters are reachable.
 func (s *Service) Demote(ctx context.Context, req *hizov1.DemoteRequest) (*hizov1.Member, error) {
 	return s.setVoter(ctx, req.GetNode(), false, &gate.Call{
 		Mutation: req, Subjects: []gate.Subject{onNode(policy.ClusterDemote, req.GetNode())},
@@ -253,8 +255,8 @@ func (s *Service) setVoter(ctx context.Context, id string, voter bool, c *gate.C
 	return s.findMember(id)
 }
 
-// checkQuorumWithout returns an error if the cluster would lose quorum without the given member's
-// vote. If another voter is removed concurrently, the API call is retried and the check runs again.
+// checkQuorumWithout returns an error if the cluster would lose quorum without the vote of member
+// id. If another voter is removed concurrently, the API call is retried and the check runs again.
 func (s *Service) checkQuorumWithout(ctx context.Context, a *gate.Attempt, id string, removed bool) error {
 	for _, voter := range s.node.Membership().VoterReadSet() {
 		a.DependOn(voter)

@@ -132,8 +132,8 @@ func (s *Service) Init(ctx context.Context, req *hizov1.InitRequest) (*hizov1.In
 		EnrollmentHash: hash[:], EnrollmentRoles: []string{policy.SecurityEngineer}, EnrollmentTTL: enrollmentTTL,
 		Development: s.development, RequireHardware: req.GetRequireHardware(),
 	})
-	// It is safe to return the HSM's error, because the bootstrap token proves that the caller can
-	// read files on this node.
+	// It is safe to show the HSM's error to the caller. The caller presented the bootstrap token,
+	// and so can already read files on this node.
 	if errors.Is(err, cluster.ErrInitSeal) {
 		return nil, apierror.Newf(hizov1.ReasonTarget, "%v", err)
 	}
@@ -200,9 +200,9 @@ func (s *Service) Status(ctx context.Context, _ *hizov1.StatusRequest) (*hizov1.
 	if !gate.HasToken(ctx) {
 		return out, nil
 	}
-	// On the leader, authorize and audit the call. On a follower, a local check of the token is
-	// enough, because the response describes only this node. That also applies to a leader that may
-	// be unable to commit an audit record, so that it can still say why.
+	// A healthy leader authorizes and audits the call. A follower only checks the token locally,
+	// which is enough because the response describes only this node. A leader that may be unable to
+	// commit an audit record also checks only locally, so that it can still report what is wrong.
 	if st.Accepting && !st.Sealed && !st.Disk.Low && !st.DiskFull {
 		if _, err := s.gate.Do(ctx, &gate.Call{
 			Subjects: []gate.Subject{gate.OnSystem(policy.ClusterStatus)},
@@ -292,8 +292,8 @@ func (s *Service) submitShare(ctx context.Context, text string) (cluster.UnsealP
 	return s.node.Keys().SubmitShare(ctx, text)
 }
 
-// Seal seals the cluster. All nodes drop their keys. They do not send each other key shares until
-// the key holders unseal the cluster.
+// Seal seals the cluster. All nodes discard their keys, and stop sending each other key shares
+// until the key holders unseal the cluster.
 func (s *Service) Seal(ctx context.Context, req *hizov1.SealRequest) (*hizov1.SealResponse, error) {
 	_, err := s.gate.Do(ctx, &gate.Call{
 		Mutation: req, Subjects: []gate.Subject{gate.OnSystem(policy.ClusterSeal)},
@@ -343,8 +343,8 @@ func (s *Service) TransferLeader(
 	return s.currentLeader(), nil
 }
 
-// CorrectTime sets cluster time back to match the voters' clocks, if it is ahead of them. Tokens
-// that have already expired stay expired.
+// CorrectTime moves cluster time back to the voters' clocks if cluster time is ahead of those
+// clocks. Tokens that have already expired stay expired.
 func (s *Service) CorrectTime(
 	ctx context.Context, req *hizov1.CorrectTimeRequest,
 ) (*hizov1.CorrectTimeResponse, error) {

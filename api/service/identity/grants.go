@@ -54,8 +54,9 @@ func (s *Service) RevokeGrant(
 		return nil, err
 	}
 	none := apierror.NotFound("user/%s has made no %q that is still in force", maker.Name, req.GetGrant())
-	// rule returns `body`, a command that deletes a binding, issuer or policy. It fails if the
-	// object's current creator, which `by` returns, is not the requested user.
+	// rule checks that the requested user is the current creator of a binding, issuer or policy,
+	// and then returns `body`, the command that deletes the object. The function `by` returns the
+	// creator.
 	rule := func(attempt *gate.Attempt, object string, by func() string, body fsm.Body) (fsm.Body, error) {
 		attempt.DependOn(object)
 		if by() != maker.String() {
@@ -75,8 +76,9 @@ func (s *Service) RevokeGrant(
 		subject.Detail = kind + "/" + hex.EncodeToString(hash)
 		call.Subjects = []gate.Subject{subject}
 		call.Body = func(attempt *gate.Attempt) (fsm.Body, error) {
-			// Require the role explicitly. The policies let everyone revoke their own tokens, but
-			// this call revokes the credentials of other principals.
+			// Check the role explicitly, because policy authorization is not enough here. The
+			// policies let everyone revoke their own tokens, but this call revokes the credentials
+			// of other principals.
 			if !slices.Contains(attempt.Caller.Roles, policy.SecurityEngineer) {
 				return nil, gate.Deny("only the role %s can revoke what a user created", policy.SecurityEngineer)
 			}

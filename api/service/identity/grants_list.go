@@ -17,9 +17,10 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// ListGrants lists everything that a principal has created or changed, and that grants access or
-// sends data out of the cluster. It helps with offboarding, because the principal may have kept a
-// credential or left a backdoor. Package fsm decides which types of objects are grants.
+// ListGrants lists a principal's grants. A grant is an object that the principal created or
+// changed, and that gives access or sends data out of the cluster. The list helps with offboarding,
+// because the principal may have kept a credential or left a backdoor. Package fsm defines which
+// object types are grants.
 func (s *Service) ListGrants(ctx context.Context, req *hizov1.ListGrantsRequest) (*hizov1.ListGrantsResponse, error) {
 	p, err := parsePrincipal(req.GetPrincipal())
 	if err != nil {
@@ -47,7 +48,8 @@ func (s *Service) ListGrants(ctx context.Context, req *hizov1.ListGrantsRequest)
 	})
 }
 
-// grants collects the rows that describe the grants of one author.
+// grants collects the rows of a ListGrants response. They describe the objects that one principal,
+// the author, created or changed.
 type grants struct {
 	store    *fsm.Store
 	now      int64
@@ -58,8 +60,9 @@ type grants struct {
 	issuersUsed map[string]int64 // time of last use by issuer name; nil until it is needed
 }
 
-// describers has a function for each of fsm.GrantKinds, which adds the rows for one stored object.
-// It adds none if the object no longer works, or stops working when its author is disabled.
+// describers maps each of fsm.GrantKinds to a function that adds the ListGrants rows for one stored
+// object. The function skips an object that no longer gives access, or that stops giving access
+// once its author is disabled.
 var describers = map[string]func(*grants, fsm.Grant){
 	"secretid":     (*grants).addSecretID,
 	"certificate":  (*grants).addCertificate,
@@ -90,20 +93,22 @@ var describers = map[string]func(*grants, fsm.Grant){
 	"operators":   toReview("key-holders", "their shares unseal the cluster", "hizo operator shares"),
 }
 
-// toReview returns a describer for grants that RevokeGrant does not accept. NAME in the command
-// stands for the grant's name.
+// toReview returns a function for the describers map. The function lists a grant for manual review,
+// because RevokeGrant cannot revoke it. The placeholder NAME in command is replaced with the
+// grant's name.
 func toReview(kind, allows, command string) func(*grants, fsm.Grant) {
 	return func(l *grants, g fsm.Grant) {
 		l.review(strings.TrimSuffix(kind+"/"+g.Name, "/"), allows, strings.Replace(command, "NAME", g.Name, 1))
 	}
 }
 
-// review adds a grant that colleagues or jobs may depend on, so that a person has to judge it.
+// review adds a grant to the list for manual review. A person has to decide about such a grant,
+// because colleagues or jobs may depend on it.
 func (l *grants) review(grant, allows, command string) {
 	l.found = append(l.found, &hizov1.Grant{Name: grant, Allows: allows, Command: command})
 }
 
-// revocable adds a grant that RevokeGrant accepts.
+// revocable adds g to the list, and marks it as a grant that RevokeGrant can revoke.
 func (l *grants) revocable(g *hizov1.Grant) {
 	g.Revocable, g.Command = true, "hizo user disable "+l.author.Name+" --revoke "+g.GetName()
 	l.found = append(l.found, g)
@@ -153,9 +158,9 @@ func (l *grants) addJoinToken(g fsm.Grant) {
 	}
 }
 
-// addUser adds a user, who could be a second account of the author. It also adds the user's
-// password if the author set it last, even while the user is disabled: the password works again
-// once the user is re-enabled.
+// addUser lists a user as a grant, because the user could be a second account of the author. If the
+// author was the last to set the user's password, addUser also lists the password. It does so even
+// for a disabled user, because the password works again once the user is re-enabled.
 func (l *grants) addUser(g fsm.Grant) {
 	u, object := g.Object.(*fsm.User), fsm.ObjUser(g.Name)
 	if l.isAuthor(object) {
@@ -214,8 +219,9 @@ func (l *grants) addPipelineUser(g fsm.Grant) {
 	}
 }
 
-// addAccount adds a single sign-on account that was bound with a one-time link of the author. The
-// author could have used the link to bind their own account to someone else's identity.
+// addAccount lists a single sign-on account that was bound to a user through a one-time link that
+// the author created. The author could have used the link to bind their own account to someone
+// else's identity.
 func (l *grants) addAccount(g fsm.Grant) {
 	if object := fsm.ObjUser(g.Name); !l.isAuthor(object) {
 		l.revocable(&hizov1.Grant{
@@ -259,7 +265,7 @@ func (l *grants) addIssuer(g fsm.Grant) {
 	})
 }
 
-// addPolicy adds a policy unless it only forbids.
+// addPolicy lists a policy as a grant. It skips a policy that contains only forbid statements.
 func (l *grants) addPolicy(g fsm.Grant) {
 	p := g.Object.(*fsm.Policy)
 	if permits, _, err := policy.Permits(policy.Source{Name: p.Name, Text: p.Text}); permits || err != nil {
@@ -270,8 +276,8 @@ func (l *grants) addPolicy(g fsm.Grant) {
 	}
 }
 
-// findPolicyUses finds each listed policy's last use in the audit log. Every record names the
-// policies that allowed or denied its request.
+// findPolicyUses searches the audit log for the most recent use of each policy in l.policies. Every
+// audit record names the policies that allowed or denied its request.
 func (l *grants) findPolicyUses() error {
 	size := l.store.AuditSize()
 	for rec, err := range l.store.AuditRecordsBackward(size-min(size, auditquery.SearchBudget), size) {

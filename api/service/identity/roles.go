@@ -30,7 +30,8 @@ func (s *Service) GrantRole(ctx context.Context, req *hizov1.RoleRequest) (*hizo
 	})
 }
 
-// checkVaultRole explains why the state machine would reject a role in a vault.
+// checkVaultRole returns a descriptive error if the state machine would reject the vault role
+// binding b.
 func checkVaultRole(a *gate.Attempt, b *fsm.RoleBinding) error {
 	if _, err := a.FindVault(b.Vault); err != nil {
 		return err
@@ -127,7 +128,8 @@ func (s *Service) changeRole(
 		}
 	}
 	if action == policy.RoleGrant && b.Role == policy.Writer {
-		// The role is granted, so do not fail. After an error, no other vault is visible.
+		// The role has already been granted, so ignore the error. If Vaults fails, the response
+		// just omits the pipelines of other vaults.
 		visible, _ := res.Vaults(policy.PipelineList, "")
 		out.Pipelines = grant.PipelinesAffected(res.Store, &b, visible)
 	}
@@ -142,8 +144,8 @@ func describeRole(b *fsm.RoleBinding) string {
 	return "role " + b.Role + " in " + strings.TrimSuffix(b.Vault+"/"+b.Path, "/")
 }
 
-// ListRoles lists who holds which role in the caller's vaults. Callers with a cluster-wide
-// permission also get the cluster-wide roles, unless they name a vault.
+// ListRoles lists who holds which role in the caller's vaults. If the request names no vault and
+// the caller has a cluster-wide permission, the list also includes the cluster-wide roles.
 func (s *Service) ListRoles(ctx context.Context, req *hizov1.ListRolesRequest) (*hizov1.ListRolesResponse, error) {
 	t, err := request.OnVaults(policy.RoleList, req.GetVault())
 	if err != nil {

@@ -197,8 +197,8 @@ func disableBody(a *gate.Attempt, p name.Principal, disabled bool) (*fsm.Princip
 }
 
 // SetPassword changes a user's password and revokes the user's tokens. An empty password disables
-// password login. Users who change their own password must also give the current password, and keep
-// the token of this call.
+// password login. Users who change their own password must also supply the current password, and
+// the token that they use for this call stays valid.
 func (s *Service) SetPassword(ctx context.Context, req *hizov1.SetPasswordRequest) (*hizov1.Identity, error) {
 	p, err := request.ParseUser(req.GetName())
 	if err != nil {
@@ -230,8 +230,9 @@ func (s *Service) passwordBody(
 	ctx context.Context, a *gate.Attempt, p name.Principal, password *account.NewPassword, current *currentPassword,
 ) (fsm.Body, error) {
 	if a.IsRetry() {
-		// The gate discards this error and returns the first request's result. Hash nothing: the
-		// limit on password guesses does not count a retry.
+		// The gate discards this error and returns the result of the original request. Return
+		// before hashing any password, because retries are not charged to the rate limit on
+		// password guesses.
 		return nil, apierror.New(hizov1.ReasonSuperseded)
 	}
 	a.DependOn(fsm.ObjUser(p.Name))
@@ -266,7 +267,8 @@ type currentPassword struct {
 func (c *currentPassword) verify(ctx context.Context, a *gate.Attempt, u fsm.User) error {
 	if len(u.Password) == 0 {
 		// The user has no password yet, so there is nothing to verify. Only SecurityEngineers may
-		// set their own first password, because they could do so through another account anyway.
+		// set their own first password. They are allowed to because they could set it from another
+		// account anyway.
 		if slices.Contains(a.Caller.Roles, policy.SecurityEngineer) {
 			return nil
 		}
@@ -328,9 +330,9 @@ func (s *Service) CreateWorkload(ctx context.Context, req *hizov1.CreateWorkload
 	return identityToProto(res.Store, p), nil
 }
 
-// CreateSecretID creates a secret ID, a workload's login credential that is single-use by default.
-// Only its hash is stored. The secret ID is derived from the request ID with a secret key, so a
-// retry returns the same secret ID, even on another leader.
+// CreateSecretID creates a secret ID, which is a login credential for a workload. A secret ID is
+// single-use by default, and only its hash is stored. It is derived from the request ID with a
+// secret key, so a retry returns the same secret ID, even on another leader.
 func (s *Service) CreateSecretID(
 	ctx context.Context, req *hizov1.CreateSecretIDRequest,
 ) (*hizov1.CreateSecretIDResponse, error) {
@@ -454,9 +456,8 @@ func (s *Service) RevokeTokens(
 	return &hizov1.RevokeTokensResponse{}, nil
 }
 
-// objectIfExists returns a gate.Call.Prepare function that sets the name shown in NOT_FOUND and
-// EXISTS errors. That name is the `object` argument if the principal p exists, and the principal's
-// name otherwise.
+// objectIfExists returns a gate.Call.Prepare function that chooses the name to show in NOT_FOUND
+// and EXISTS errors. The errors name `object` if the principal p exists, and name p otherwise.
 func objectIfExists(call *gate.Call, p name.Principal, object string) func(*gate.Attempt) error {
 	return func(a *gate.Attempt) error {
 		call.Object = ""

@@ -90,7 +90,8 @@ func (s *Service) PutIDProvider(ctx context.Context, req *hizov1.PutIDProviderRe
 	return s.updateProvider(ctx, &gate.Call{
 		Mutation: req, Subjects: onIDProvider(policy.IssuerPut, detail),
 	}, true, func(a *gate.Attempt, p *fsm.IDProvider) error {
-		// A team could log in as the publisher, and activate a key that no verifier knows.
+		// The publisher must not be in a vault that is delegated to a team. The team could log in
+		// as the publisher and activate a signing key that no verifier knows.
 		if _, delegated, err := a.FindDelegation(vault); err != nil {
 			return err
 		} else if delegated {
@@ -109,8 +110,8 @@ func (s *Service) PutIDProvider(ctx context.Context, req *hizov1.PutIDProviderRe
 	})
 }
 
-// GetIDProvider describes the provider and its keys. Callers whose roles count only in some vaults
-// do not see the publisher, which is in another vault.
+// GetIDProvider describes the ID token provider and its keys. The publisher is hidden from callers
+// whose roles apply only to some vaults, because the publisher belongs to another vault.
 func (s *Service) GetIDProvider(ctx context.Context, _ *hizov1.GetIDProviderRequest) (*hizov1.IDProvider, error) {
 	call := &gate.Call{Subjects: onIDProvider(policy.IssuerGet, "")}
 	call.Subjects[0].Resource = policy.AnyVault()
@@ -161,7 +162,8 @@ func (s *Service) RotateIDKey(ctx context.Context, req *hizov1.RotateIDKeyReques
 func (s *Service) PublishIDKeys(ctx context.Context, req *hizov1.PublishIDKeysRequest) (*hizov1.IDProvider, error) {
 	call := &gate.Call{Mutation: req, Prepare: func(a *gate.Attempt) error {
 		a.DependOn(fsm.ObjIDProvider)
-		// updateProvider reports any error later, once the caller is authorized
+		// Do not return the error here. updateProvider reports it later, after the caller has been
+		// authorized.
 		p, err := grant.LoadIDProvider(a.View)
 		a.Subjects = onIDProvider(policy.IDTokenPublish, fmt.Sprintf("keys written: %d", len(req.GetWritten())))
 		a.Subjects[0].Granted = err == nil && p.Publisher == a.Caller.Name

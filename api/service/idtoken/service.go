@@ -147,7 +147,8 @@ func (s *Service) IssueIDToken(
 	if err != nil {
 		return nil, err
 	}
-	// No name contains a colon, so the subject identifies one pipeline and one principal.
+	// Names cannot contain colons, so the subject identifies the pipeline and the principal
+	// unambiguously.
 	token, err := idtoken.Sign(res.Keys, key, idtoken.Claims{
 		Issuer: iss, Subject: "pipeline:" + run.Name + ":" + res.Caller.Name, Audience: audience,
 		IssuedAt: res.Now / 1000, Expires: res.Now/1000 + int64(ttl),

@@ -200,8 +200,8 @@ func checkStoredTenant(url string, b fsm.ClaimBinding) error {
 	}
 	var c *policy.Condition
 	if b.Condition != "" {
-		// If the condition does not parse, c stays nil, so it does not count as restricting the
-		// tenant.
+		// If the condition fails to parse, c stays nil, and checkTenant treats the binding as
+		// having no condition.
 		c, _ = policy.ParseCondition(b.Condition)
 	}
 	return checkTenant(url, b.Match, c)

@@ -77,7 +77,7 @@ func (s *Service) PutIssuer(ctx context.Context, req *hizov1.PutIssuerRequest) (
 	}
 	t := request.OnIssuer(policy.IssuerPut, record.Name)
 	t.Detail = issuerDetail(&record)
-	// Defer the check, so that keys are parsed only for authorized callers.
+	// Run the check lazily, so that keys are parsed only after the caller has been authorized.
 	valid := sync.OnceValue(func() error { return s.federation.Check(record) })
 	var stored fsm.Issuer
 	res, err := s.gate.Do(ctx, &gate.Call{

@@ -101,8 +101,8 @@ func checkSubject(store *fsm.Store, text string) error {
 		"rotate root, node-shares, key-holder-shares, certificates, vaults, or vault/NAME")
 }
 
-// Rotate starts a key rotation. If the same keys are already being rotated, that rotation
-// continues.
+// Rotate starts a key rotation. If a rotation of the same keys is already running, Rotate lets it
+// continue.
 func (s *Service) Rotate(ctx context.Context, req *hizov1.RotateRequest) (*hizov1.KeyRotation, error) {
 	what := req.GetSubject()
 	t := onKeys(policy.KeysRotate, what)
@@ -245,7 +245,8 @@ func (s *Service) ListKeyRotations(
 				vaults[vault] = v
 				all = append(all, v)
 			}
-			// A newer generation makes the data keys counted so far stale.
+			// k is newer than the generations seen so far, so all data keys counted up to now are
+			// encrypted with an old vault key.
 			if k.Generation > v.KeyGeneration {
 				v.StaleDataKeys += v.DataKeys
 				if v.KeyGeneration != 0 {

@@ -11,7 +11,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// ListFailed lists the irrevocable leases, whose database users could not be dropped.
+// ListFailed lists the irrevocable leases. A lease is irrevocable if its database user could not be
+// dropped.
 func (s *Service) ListFailed(
 	ctx context.Context, req *hizov1.ListFailedLeasesRequest,
 ) (*hizov1.ListLeasesResponse, error) {
@@ -63,7 +64,8 @@ func (s *Service) changeIrrevocable(
 	_, err := s.gate.Do(ctx, &gate.Call{
 		Mutation: req,
 		Prepare: func(a *gate.Attempt) error {
-			// A denial names its subject, so it must not be a lease that the caller cannot list.
+			// Check the cluster-wide permission before looking up any leases. A denial error names
+			// its subject, so it could otherwise reveal a lease that the caller may not list.
 			if ids, a.Subjects = nil, []gate.Subject{gate.OnSystem(action)}; !s.gate.Allows(a, a.Subjects[0]) {
 				return nil
 			}

@@ -23,9 +23,9 @@ type leaseSelection struct {
 	subject  gate.Subject
 }
 
-// selectLeases parses the lease selector: a lease role, a pipeline, an identity or a claim. Callers
-// need no privileges to select their own leases. A user and a claim belong to no vault, so only
-// cluster-wide roles count for them.
+// selectLeases parses the lease selector, which is a lease role, a pipeline, an identity or a
+// claim. Callers need no privileges to select their own leases. Users and claims do not belong to a
+// vault, so selecting by them is authorized by cluster-wide roles only.
 func selectLeases(action policy.Action, role, pipeline, identity, claim string) (leaseSelection, error) {
 	given := 0
 	for _, v := range []string{role, pipeline, identity, claim} {
@@ -94,8 +94,9 @@ func (s *Service) List(ctx context.Context, req *hizov1.ListLeasesRequest) (*hiz
 // leaseList yields leases with their cursors.
 type leaseList = iter.Seq2[string, fsm.Lease]
 
-// leasesInVaults yields the leases of the vaults' roles, and those that the vaults hold through
-// shares. A cursor is VAULT/INDEX:POSITION, without a position after the last lease of an index.
+// leasesInVaults yields the leases of the lease roles in the given vaults. It also yields the
+// leases that these vaults hold on roles that are shared with them. A cursor has the form
+// VAULT/INDEX:POSITION. POSITION is omitted after the last lease of an index.
 func leasesInVaults(store *fsm.Store, vaults gate.Vaults, after string) leaseList {
 	last, position, _ := strings.Cut(after, ":")
 	return func(yield func(string, fsm.Lease) bool) {
@@ -145,8 +146,9 @@ func (s *Service) list(
 		})
 }
 
-// describeFor returns a function that describes a lease to the caller. A team that shares a lease
-// role learns who holds a lease, but not the pipeline or the login of another team's holder.
+// describeFor returns a function that describes a lease to the caller. If the caller's team shares
+// a lease role with another team, the caller sees who in that team holds a lease, but not the
+// holder's pipeline or login.
 func describeFor(res *gate.Result) (func(fsm.Lease) *hizov1.Lease, error) {
 	vaults, err := res.Vaults(policy.LeaseList, "")
 	return func(l fsm.Lease) *hizov1.Lease {
@@ -157,9 +159,9 @@ func describeFor(res *gate.Result) (func(fsm.Lease) *hizov1.Lease, error) {
 	}, err
 }
 
-// findLease returns a lease, and whether it exists and the caller can see it. A lease is visible to
-// its owner, and to those who can list the leases of its role's vault or of its holder's vault. To
-// all other callers, it must look as if it did not exist.
+// findLease returns a lease, and reports whether it exists and is visible to the caller. A lease is
+// visible to its owner, and to anyone who can list leases in the vault of its role or in the vault
+// of its holder. For all other callers, the lease must appear not to exist.
 func findLease(a *gate.Attempt, id [16]byte) (l fsm.Lease, visible bool, _ error) {
 	l, exists := a.Store.Lease(id)
 	if exists && l.Principal == a.Caller.Name {
@@ -169,8 +171,9 @@ func findLease(a *gate.Attempt, id [16]byte) (l fsm.Lease, visible bool, _ error
 	return l, exists && (vaults.Has(l.Vault) || vaults.Has(l.HolderVault())), err
 }
 
-// onMissingLease returns the subject for a lease that the caller cannot see. The caller counts as
-// its owner, and so gets NOT_FOUND instead of PERMISSION_DENIED.
+// onMissingLease returns the authorization subject for a lease that does not exist or that the
+// caller cannot see. The caller is treated as the lease's owner, so that the call fails with
+// NOT_FOUND instead of PERMISSION_DENIED.
 func onMissingLease(a *gate.Attempt, action policy.Action, id [16]byte) gate.Subject {
 	t := gate.OnIdentity(action, a.Caller.Principal)
 	if slices.Contains(a.Caller.Roles, policy.SecurityEngineer) {
@@ -181,7 +184,8 @@ func onMissingLease(a *gate.Attempt, action policy.Action, id [16]byte) gate.Sub
 }
 
 // onLease sets the call's authorization subject to an action on a lease, and reports whether the
-// lease is visible (see findLease). If it is not, the call must fail with noSuchLease.
+// lease is visible to the caller (see findLease). If the lease is not visible, the call must fail
+// with noSuchLease.
 func onLease(a *gate.Attempt, action policy.Action, id [16]byte) (visible bool, _ error) {
 	l, visible, err := findLease(a, id)
 	if err != nil || !visible {

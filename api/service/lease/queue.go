@@ -10,15 +10,17 @@ import (
 )
 
 const (
-	// maxIssuing is how many leases of one role are issued at the same time to one user, or to the
-	// workloads of one vault. With more, the calls would use up their timeout for the database
-	// server while they wait for each other.
+	// maxIssuing limits how many leases of one role are issued concurrently to one user, or to the
+	// workloads of one vault. With more concurrency, the calls would spend their database timeout
+	// waiting for each other.
 	maxIssuing = 32
-	// maxIssueWait is how long a call waits for its turn before the client has to retry.
+	// maxIssueWait is how long a call waits in the issueQueue. After that, the call fails and the
+	// client has to retry.
 	maxIssueWait = 2 * time.Second
 )
 
-// issueQueue makes the jobs of a burst take turns before their leases are recorded.
+// issueQueue limits how many leases are issued concurrently. In a burst of requests, the excess
+// requests wait here before their leases are recorded.
 type issueQueue struct {
 	mu    sync.Mutex
 	roles map[string]*roleQueue
@@ -29,8 +31,9 @@ type roleQueue struct {
 	calls int // calls that have a turn or wait for one
 }
 
-// enter waits for a turn, and returns the function that ends it. It returns a RATE_LIMITED error if
-// the wait is too long, or the error of ctx.
+// enter waits until the number of concurrent calls for role is below maxIssuing. The caller must
+// call leave when it is done. enter returns a RATE_LIMITED error if the wait is too long, or the
+// error of ctx.
 func (q *issueQueue) enter(ctx context.Context, role string) (leave func(), err error) {
 	q.mu.Lock()
 	r := q.roles[role]

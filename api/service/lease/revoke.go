@@ -13,7 +13,8 @@ import (
 )
 
 // Revoke revokes one or more leases. After it returns, the leases cannot be renewed, and their
-// credentials are no longer released. The leader then drops their database users in the background.
+// credentials are no longer returned to clients. The leader then drops their database users in the
+// background.
 func (s *Service) Revoke(ctx context.Context, req *hizov1.RevokeLeasesRequest) (*hizov1.RevokeLeasesResponse, error) {
 	body := &fsm.LeaseRevoke{}
 	c := &gate.Call{

@@ -29,8 +29,8 @@ const (
 	maxLeaseConfig    = 16 << 10 // total size of a role's options, in bytes
 )
 
-// PutRole creates or updates a lease role, unless a dry run shows that its users cannot be created
-// or dropped.
+// PutRole creates or updates a lease role. It fails if a dry run shows that the role's database
+// users cannot be created or dropped.
 func (s *Service) PutRole(ctx context.Context, req *hizov1.PutLeaseRoleRequest) (*hizov1.LeaseRole, error) {
 	if err := s.checkAvailable(); err != nil {
 		return nil, err
@@ -94,9 +94,10 @@ func (s *Service) PutRole(ctx context.Context, req *hizov1.PutLeaseRoleRequest) 
 	return stored, err
 }
 
-// dryRun creates and drops a user of the role. It returns an error if the role's options or its
-// administrator's privileges are at fault. Any other failure, such as an unreachable server or an
-// incomplete secret, is returned as a warning, so that the role can be configured first.
+// dryRun tests a lease role by creating and dropping a database user. It returns an error if the
+// test fails because of the role's options or the privileges of the database administrator. Any
+// other failure, such as an unreachable server or an incomplete secret, is only a warning, so that
+// the role can be configured before the server and the secret are ready.
 func (s *Service) dryRun(ctx context.Context, role fsm.LeaseRole, a *gate.Attempt) (warning string, err error) {
 	slot, err := s.probes.Acquire(ctx, a.Account(), 1)
 	if err != nil {

@@ -82,7 +82,8 @@ func onLeaseRole(action policy.Action, vault, role string) (gate.Subject, error)
 	return gate.Subject{Action: action, Resource: policy.LeaseRole(vault, role), Name: r.String()}, nil
 }
 
-// pendingLease is a lease that is being issued, and whose credential is not yet released.
+// pendingLease is a lease that is being issued. Its credential has not been returned to the client
+// yet.
 type pendingLease struct {
 	role     fsm.LeaseRole
 	lease    fsm.Lease
@@ -150,7 +151,8 @@ func (s *Service) Issue(ctx context.Context, req *hizov1.IssueLeaseRequest) (*hi
 		return nil, err
 	}
 	if err := s.engine.Create(ctx, m.role, m.lease, m.password, m.admin); errors.Is(err, target.ErrBusy) {
-		// The client of a job waits for its turn, and asks for a new lease.
+		// The database server is busy. Return RATE_LIMITED, so that the job's client waits and then
+		// requests a new lease.
 		busy := apierror.RateLimited(time.Millisecond)
 		busy.Message = fmt.Sprintf("%s: the user could not be created yet: %s", t.Name, s.engine.SafeMessage(err))
 		return nil, s.abandon(ctx, m, busy)
@@ -202,8 +204,8 @@ func (w *leaseRequest) prepare(a *gate.Attempt) (err error) {
 		return err
 	}
 	w.pipeline = a.PipelineName()
-	// Tie the lease to the pipeline that the workload runs, even if the request names a different
-	// pipeline.
+	// If the caller is a workload that runs a pipeline, attribute the lease to that pipeline, even
+	// if the request names a different one.
 	if p, runs := a.Store.PipelineOf(a.Caller.Name); runs {
 		w.pipeline = p.Vault + "/" + p.Name
 	}
@@ -254,7 +256,8 @@ func (w *leaseRequest) newLease(
 		return m, gate.ErrSuperseded
 	}
 	l.Login, l.Claims = fsm.LoginScope(token), token.Claims
-	// A lease must not outlast the login that showed the user to be a member of the group.
+	// The user may have access only through a group, and only the login proves the group
+	// membership. In that case, the lease must expire no later than the login.
 	if l.Group = a.RunGroup(); l.Group != "" {
 		l.Expires, l.MaxExpires = min(l.Expires, token.MaxExpires), min(l.MaxExpires, token.MaxExpires)
 	}
@@ -312,7 +315,8 @@ func renewableUntil(res *gate.Result, l fsm.Lease) int64 {
 
 // abandon revokes a lease whose credential will not be returned to the client. If the revocation
 // cannot be committed, for example after a loss of leadership, this node drops the database user
-// itself. It cannot leave that to the new leader, which may already have deleted the lease.
+// itself. It cannot rely on the new leader to drop the user, because that leader may already have
+// deleted the lease.
 func (s *Service) abandon(ctx context.Context, m *pendingLease, why error) error {
 	ctx = context.WithoutCancel(ctx)
 	recording, cancel := context.WithTimeout(ctx, 2*time.Second)

@@ -25,7 +25,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Thresholds of the conditions. docs/operate/monitoring.md documents them.
+// Thresholds at which the overview reports a problem. They are documented in
+// docs/operate/monitoring.md.
 const (
 	day = 24 * time.Hour
 
@@ -49,7 +50,7 @@ const (
 
 const maxErrorText = 1024 // in bytes
 
-// age returns how long ago a cluster time in Unix milliseconds was.
+// age returns the time elapsed since `at`, which is a cluster time in Unix milliseconds.
 func (s *survey) age(at int64) time.Duration { return time.Duration(s.Now-at) * time.Millisecond }
 
 func (s *survey) checkCluster() error {
@@ -238,7 +239,8 @@ func (s *survey) checkBackups() error {
 	const create = "hizo backup create"
 	last, _ := s.Store.LastBackup()
 	if s.Backups != nil {
-		// Another leader may have made a backup since this node's last attempt.
+		// Report this node's last backup failure only if it is newer than the last good backup.
+		// Another leader may have made a backup since the failure.
 		if f := s.Backups.LastFailure(); f != nil && f.Time.UnixMilli() > last.Verified {
 			text := "The last backup failed."
 			if destination, ok := errors.AsType[*scheduler.DestinationError](f.Err); ok {

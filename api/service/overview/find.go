@@ -21,8 +21,8 @@ const (
 	scanBatch   = 200 // number of objects to read from the store at a time
 )
 
-// Find searches the names that the caller may list. It never reads other names, so not even its
-// timing can reveal them.
+// Find searches the object names that the caller may list. It never reads any other names, so even
+// the response time reveals nothing about them.
 func (s *Service) Find(ctx context.Context, req *hizov1.FindRequest) (*hizov1.FindResponse, error) {
 	if !slices.Contains([]string{"", "identity", "pipeline", "secret"}, req.GetKind()) {
 		return nil, apierror.Invalid("kind", "the kind is identity, pipeline or secret")
@@ -107,7 +107,7 @@ func (s *callerView) nameLists(kind string) (lists []nameList, closed []string) 
 }
 
 // listableFolders returns the path prefixes under which the caller may list a vault's secrets. The
-// prefix "" stands for the whole vault. No prefix begins with another one.
+// prefix "" stands for the whole vault. The returned prefixes do not overlap.
 func (s *callerView) listableFolders(vault string) (folders []string) {
 	if s.mayDo(gate.OnVault(policy.List, vault)) {
 		return []string{""}
@@ -128,7 +128,8 @@ func (s *callerView) listableFolders(vault string) (folders []string) {
 	})
 }
 
-// secretsIn yields the paths of the secrets in a folder. The paths and `after` omit the folder.
+// secretsIn yields the paths of the secrets in a folder. The yielded paths and the `after` cursor
+// are relative to the folder.
 func (s *callerView) secretsIn(vault, folder, after string) iter.Seq[string] {
 	return func(yield func(string) bool) {
 		for last := folder + after; ; {

@@ -16,13 +16,16 @@ import (
 
 const maxItemsPerKind = 20
 
-// topic is a group of conditions that the same callers may see.
+// topic is a group of overview conditions (problems to check for) that require the same permissions
+// to view.
 type topic struct {
 	name string // see hizov1.Condition.Topic
-	// The caller needs one of these cluster-wide permissions. They must include every role that can
-	// resolve one of the topic's conditions. If nil, `check` covers only the caller's vaults.
+	// permissions lists cluster-wide permissions, of which the caller needs one to see the topic.
+	// Every role that can fix one of the topic's problems must have one of them. If permissions is
+	// nil, `check` examines only the caller's vaults.
 	permissions []policy.Action
-	// check adds the topic's items. An error means that there may be more.
+	// check adds the topic's items to the survey. If it returns an error, the items may be
+	// incomplete.
 	check func(*survey) error
 }
 
@@ -42,13 +45,13 @@ var topics = []topic{
 	{"denials", []policy.Action{policy.AuditRead}, (*survey).checkDenials},
 }
 
-// Results of topic.check that are not failures of this node.
+// Errors that topic.check can return, but that do not indicate a failure of this node.
 var (
 	errHidden    = errors.New("the topic is hidden from the caller")
 	errNotPolled = errors.New("some members have not reported to this leader yet")
 )
 
-// survey collects the items for one call.
+// survey collects the items that need attention during one GetOverview call.
 type survey struct {
 	*callerView
 	Config

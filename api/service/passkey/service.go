@@ -88,8 +88,8 @@ func (s *Service) EnrollPasskey(ctx context.Context, req *hizov1.EnrollPasskeyRe
 }
 
 // newPasskey verifies and returns the credential that the browser created. If the request has no
-// credential yet, the returned error carries a WebAuthn challenge for creating one. The `stay`
-// argument lists the user's passkeys that are not being replaced.
+// credential yet, the returned error carries a WebAuthn challenge for creating one. `stay` lists
+// the existing passkeys that the user keeps.
 func newPasskey(ctx context.Context, a *gate.Attempt, link fsm.Link, stay []fsm.Passkey) (none fsm.Passkey, err error) {
 	if len(stay) >= fsm.MaxPasskeys {
 		return none, apierror.Newf(hizov1.ReasonLimit, "a user has at most %d passkeys: revoke one first",
@@ -117,8 +117,8 @@ func newPasskey(ctx context.Context, a *gate.Attempt, link fsm.Link, stay []fsm.
 	}, nil
 }
 
-// onOwner returns a gate.Call that requires permission for the action on the given user, the owner
-// of the passkeys. An empty `owner` means the caller.
+// onOwner returns a gate.Call that requires permission to perform the action on `owner`, the user
+// who owns the passkeys. An empty `owner` means the caller.
 func onOwner(action policy.Action, owner string) *gate.Call {
 	return &gate.Call{Prepare: func(a *gate.Attempt) error {
 		p, err := request.ParseUser(cmp.Or(owner, a.Caller.Principal.Name))

@@ -24,9 +24,9 @@ func (s *Service) Session(ctx context.Context, req *hizov1.SessionRequest) (*hiz
 		if a.Caller.Method != gate.MethodWeb {
 			return errWebOnly()
 		}
-		// This node's clock cannot decide that a session has expired. If the session looks expired,
-		// clear AuditDenialsOnly, so that the call goes through the Raft log and is checked against
-		// cluster time.
+		// Only cluster time, not this node's clock, can decide that a session has expired. If the
+		// session appears to have expired, clear AuditDenialsOnly. The call then goes through the
+		// Raft log, where it is checked against cluster time.
 		call.AuditDenialsOnly, call.Body, expires = a.Now < a.Caller.Expires, nil, a.Caller.Expires
 		if next := a.Now + gate.SessionIdle.Milliseconds(); req.GetActive() && expires < a.Caller.MaxExpires &&
 			next >= expires+sessionStep.Milliseconds() {

@@ -128,8 +128,9 @@ func (c *pipelineCheck) add(v *checkedVariable, action policy.Action, on policy.
 	c.out.Variables = append(c.out.Variables, v)
 }
 
-// decide returns the verdict of the policies on an action. It returns nil if they allow the action
-// for every principal that runs the pipeline, regardless of login method.
+// decide evaluates the policies for an action, and returns the verdict to show for the variable. It
+// returns nil if the policies allow the action for every principal that runs the pipeline,
+// regardless of login method.
 func (c *pipelineCheck) decide(action policy.Action, on policy.Resource) *checkedVariable {
 	var rejected, forbids, maybe []string
 	for _, who := range c.enabled {
@@ -327,7 +328,8 @@ func (c *pipelineCheck) consumers() (list []*hizov1.CheckPipelineResponse_Consum
 		seen[ref.Resource] = true
 		head, _ := c.Store.Secret(ref.Vault, ref.Path)
 		for _, u := range c.Store.Consumers(ref.Vault, ref.Path) {
-			// A user can also run the pipelines of other teams.
+			// A user may also run the pipelines of other teams, so include a user's consumer only
+			// if it was registered for this pipeline.
 			if slices.Contains(c.run.Pipeline.Identities, u.Principal) || u.Requester != nil && u.Requester.Pipeline == c.run.Name {
 				list = append(list, &hizov1.CheckPipelineResponse_Consumer{
 					Principal: u.Principal, Id: u.ID, Secret: ref.Resource.String(), Version: u.Version,

@@ -81,14 +81,15 @@ func (c *pipelineCheck) newestRuns(
 	return runs, nil
 }
 
-// isOfPipeline reports whether a record that newestRuns has found belongs to this pipeline.
+// isOfPipeline reports whether an audit record found by newestRuns belongs to the pipeline being
+// checked.
 func (c *pipelineCheck) isOfPipeline(rec fsm.AuditRecord) bool {
 	return !strings.HasPrefix(rec.Principal, "user/") ||
 		gate.PipelineFromDetail(rec.Detail) == c.run.Name && (rec.Principal == c.Caller.Name || c.isByRunner(rec))
 }
 
-// isByRunner reports whether a record's principal, or the group that it names, may run the
-// pipeline.
+// isByRunner reports whether an audit record's principal may run the pipeline, either directly or
+// through the group named in the record.
 func (c *pipelineCheck) isByRunner(rec fsm.AuditRecord) bool {
 	return slices.Contains(c.runners, rec.Principal) || slices.Contains(c.runners, gate.GroupFromDetail(rec.Detail))
 }

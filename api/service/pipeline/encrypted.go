@@ -18,8 +18,8 @@ import (
 
 // Reencrypt re-encrypts variables to the newest key of their pipeline. The PipelineOwner role is
 // enough, because the plaintext never leaves the cluster. Each value keeps its name, ID and expiry,
-// and gets its own audit record. A value is rejected if a run of the pipeline could not decrypt it
-// either.
+// and gets its own audit record. Reencrypt accepts only values that a run of the pipeline could
+// decrypt.
 func (s *Service) Reencrypt(ctx context.Context, req *hizov1.ReencryptRequest) (*hizov1.ReencryptResponse, error) {
 	re, err := s.newReencryption(req)
 	if err != nil {

@@ -86,8 +86,8 @@ func (s *Service) CreatePipeline(ctx context.Context, req *hizov1.CreatePipeline
 	return loadPipeline(res, p)
 }
 
-// checkRunnable rejects workloads that cannot run the pipeline. The state machine would reject them
-// too, but without an explanation.
+// checkRunnable returns an error if a workload in `add` cannot run the pipeline. The state machine
+// would reject such a workload too, but without an explanation.
 func checkRunnable(a *gate.Attempt, p name.PipelineName, add []string) error {
 	for _, id := range add {
 		a.DependOn(fsm.ObjRunner(id))
@@ -154,8 +154,9 @@ func (s *Service) updatePipeline(ctx context.Context, c pipelineChange) (*gate.R
 	return s.gate.Do(ctx, &gate.Call{
 		Mutation: c.request,
 		Prepare: func(a *gate.Attempt) (err error) {
-			// The subjects appear in a denial, so they depend on the pipeline only for callers who
-			// may see it.
+			// A denial error shows the subjects, which could reveal the pipeline's contents. So
+			// derive the subjects from the stored pipeline only if the caller may view that
+			// pipeline.
 			have, exists = fsm.Pipeline{}, false
 			if s.gate.Allows(a, request.OnPipeline(policy.PipelineShow, c.name, "")) {
 				if have, exists, err = a.FindPipeline(c.name); err != nil {
@@ -274,7 +275,8 @@ func (s *Service) DeletePipeline(
 	return &hizov1.DeletePipelineResponse{}, nil
 }
 
-// showCall returns the call that reads a pipeline. The users who run the pipeline may do that too.
+// showCall returns a gate.Call that authorizes reading a pipeline. Users who may run the pipeline
+// may also read it.
 func showCall(p name.PipelineName, detail string) *gate.Call {
 	return &gate.Call{Prepare: func(a *gate.Attempt) (err error) {
 		t := request.OnPipeline(policy.PipelineShow, p, detail)

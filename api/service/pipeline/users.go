@@ -53,8 +53,8 @@ func (s *Service) SetUsers(ctx context.Context, req *hizov1.SetUsersRequest) (*h
 			}
 			body := &fsm.PipelineUsersSet{Remove: req.GetRemove()}
 			for _, u := range users {
-				// Reject an unknown user on removal too. Otherwise a typo would look like a
-				// successful revocation.
+				// Reject an unknown user even when the request removes users. Otherwise a typo
+				// would look like a successful revocation.
 				if have, ok := a.Store.User(u.Name); u.Kind == name.KindUser && (!ok || have.Disabled && !body.Remove) {
 					return nil, apierror.NotFound(
 						"%s does not exist, has not enrolled or is disabled: see `hizo user list`", u)

@@ -230,7 +230,8 @@ func (s *Service) setVariables(attempt *gate.Attempt, next *fsm.Pipeline, req *h
 	return nil
 }
 
-// checkShared denies a variable's references to other vaults, unless those vaults share them.
+// checkShared denies a variable that references another vault, except if that vault shares the
+// referenced object with the pipeline's vault.
 func checkShared(a *gate.Attempt, vault, text string) error {
 	for _, ref := range name.References(text) {
 		if name.IsAllFields(ref) && grant.ResourceOf(ref).Vault() != vault {

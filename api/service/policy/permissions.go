@@ -19,8 +19,8 @@ import (
 // evaluations, and a vault up to 130.
 const maxResources = 32
 
-// GetPermissions returns the caller's permissions on vaults and secrets, without revealing whether
-// they exist.
+// GetPermissions returns the caller's permissions on vaults and secrets. It does not reveal whether
+// those vaults and secrets exist.
 func (s *Service) GetPermissions(
 	ctx context.Context, req *hizov1.GetPermissionsRequest,
 ) (*hizov1.GetPermissionsResponse, error) {
@@ -63,8 +63,9 @@ func (s *Service) GetPermissions(
 }
 
 // subjectsOn returns the permissions to check for a resource, which is VAULT, VAULT/PATH or
-// VAULT/FOLDER/. For a vault, these are policy.List on the vault, and policy.Inject on the first of
-// its secrets that the caller's pipeline references and can be given, if any.
+// VAULT/FOLDER/. For a vault, it returns policy.List on the vault. If the caller's pipeline
+// references secrets in that vault that it can receive, subjectsOn adds policy.Inject on the first
+// of them.
 func subjectsOn(a *gate.Attempt, run *gate.Run, resource string) (subjects []gate.Subject, _ error) {
 	actions := []policy.Action{
 		policy.Inject, policy.Reveal, policy.Versions, policy.Put, policy.Delete, policy.Undelete, policy.Destroy,

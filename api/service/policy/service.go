@@ -51,8 +51,8 @@ func checkPolicyName(n string) error {
 	return err
 }
 
-// PutPolicy stores a policy, if it is valid and compiles together with the others. The response
-// warns about statements that cannot have the effect that they appear to have.
+// PutPolicy stores a policy if it is valid and compiles together with the stored policies. The
+// response warns about statements that will not work as their text suggests.
 func (s *Service) PutPolicy(ctx context.Context, req *hizov1.PutPolicyRequest) (*hizov1.Policy, error) {
 	if err := checkPolicyName(req.GetName()); err != nil {
 		return nil, err
@@ -173,7 +173,8 @@ func (s *Service) DeletePolicy(
 	return &hizov1.DeletePolicyResponse{}, nil
 }
 
-// Explain reports which policies would decide a request now, and what is missing if they deny it.
+// Explain reports which policies would allow or deny a request if it were made now. For a denied
+// request, it also reports what is missing.
 func (s *Service) Explain(ctx context.Context, req *hizov1.ExplainRequest) (*hizov1.ExplainResponse, error) {
 	p, err := name.ParsePrincipal(req.GetPrincipal())
 	if err != nil {
@@ -187,8 +188,10 @@ func (s *Service) Explain(ctx context.Context, req *hizov1.ExplainRequest) (*hiz
 	t.Detail = req.GetAction() + " " + req.GetResource()
 	prepare := func(a *gate.Attempt) error {
 		a.Subjects = []gate.Subject{t}
-		// A user belongs to no vault, so a team may ask about any user's access to its own vault.
-		// The pipeline must be in that vault too, or the explanation would describe it.
+		// Users do not belong to a vault. So a team may ask whether any user can access the team's
+		// vault, and the request is authorized against that vault. If the request names a pipeline,
+		// that pipeline must be in the same vault. Otherwise the response would reveal another
+		// vault's pipeline.
 		vault := asked.Resource.Vault()
 		if p.Kind == name.KindUser && p != a.Caller.Principal && vault != "" && asked.Action.HasVaultScope() &&
 			(req.GetPipeline() == "" || name.VaultOf(req.GetPipeline()) == vault) {

@@ -13,8 +13,9 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// warnings explains where a valid policy can't have the effect that it appears to have, given the
-// current roles and shares. Each warning names the command that has this effect.
+// warnings returns a warning for each part of a valid policy that will not work as its text
+// suggests, given the current roles and vault shares. Each warning names the command that would
+// achieve the intended effect.
 func warnings(a *gate.Attempt, source policy.Source) (list []string, _ error) {
 	statements, err := policy.Statements(source)
 	if err != nil {
@@ -59,7 +60,7 @@ func (l *linter) checkNames() {
 }
 
 func (l *linter) checkForbid() {
-	// These commands make a team's lead a SecurityEngineer of one vault only.
+	// The suggested commands give a user, such as a team lead, a role in one vault only.
 	const confine = "to limit a user to one team's vault, run `hizo vault delegate VAULT` and " +
 		"`hizo role grant ROLE %[1]s --vault VAULT`, and revoke the cluster-wide role"
 	user := "USER"
@@ -98,7 +99,8 @@ func (l *linter) requestOf(p name.Principal, action policy.Action) policy.Reques
 	who, _, err := l.Lookup(p)
 	q, failure := l.RequestOf(who, "", &t)
 	l.err = cmp.Or(l.err, err, failure)
-	// A role that is limited to a path, or a share of a single object, gives the permit some effect.
+	// The statement names no specific object, so include roles that are limited to a path, and
+	// shares of single objects. Either is enough for the permit statement to have some effect.
 	if n == "" {
 		for _, b := range l.Store.VaultRoles(vault, p.String()) {
 			q.Roles = append(slices.Clip(q.Roles), b.Role)
@@ -147,8 +149,8 @@ func (l *linter) checkScope() {
 	}
 }
 
-// checkShare warns if the statement's workloads are in another vault than its resources, and reports
-// whether it did.
+// checkShare warns if the statement's workloads and resources are in different vaults. It reports
+// whether it added a warning.
 func (l *linter) checkShare(action policy.Action) bool {
 	home := cmp.Or(l.Principal.Vault(), l.Home)
 	if l.Kind == name.KindWorkload && l.Vault != "" && l.hasForeignWorkloads() {
@@ -177,7 +179,7 @@ func (l *linter) hasForeignWorkloads() bool {
 	return false
 }
 
-// checkRole warns if the permit has no effect without a role that its principal lacks.
+// checkRole warns if a permit statement has no effect because its principal lacks a required role.
 func (l *linter) checkRole(action policy.Action) {
 	q := policy.Request{Principal: name.Principal{Kind: name.KindUser}, Roles: []string{l.Role}, Action: action}
 	holder := "NAME"

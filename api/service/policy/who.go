@@ -24,7 +24,8 @@ import (
 const unnamedDraft = "draft"
 
 // Who lists the principals that can access a secret's value. It requires the policy.explain
-// permission in the secret's vault. The jobs of other teams appear only as the share that they use.
+// permission in the secret's vault. Jobs of other teams are not listed individually. The response
+// shows only the vault share that gives them access.
 func (s *Service) Who(ctx context.Context, req *hizov1.WhoCanRequest) (*hizov1.WhoCanResponse, error) {
 	resource, field, _ := strings.Cut(strings.TrimPrefix(req.GetResource(), name.Scheme), "#")
 	of, err := name.ParseResource(resource)
@@ -164,7 +165,8 @@ type whoQuery struct {
 	err    error
 }
 
-// findShares sets w.vaults. It returns a path for each share that leads to the secret.
+// findShares returns an AccessPath for each vault share that gives access to the secret. It also
+// sets w.vaults to the secret's own vault, plus the vaults in `visible` that receive such a share.
 func (w *whoQuery) findShares(field string, visible gate.Vaults) (paths []*hizov1.AccessPath) {
 	w.vaults = gate.Vaults{w.of.Vault}
 	upstreams := grant.UpstreamsWith(w.Store, w.of, field)
@@ -218,12 +220,14 @@ func (w *whoQuery) candidates() (principals []name.Principal) {
 type accessRoute struct {
 	action   policy.Action
 	resource policy.Resource
-	// references to list in the response if this route is allowed; empty means any reference
+	// references lists the references to show in the response if this route is allowed. An empty
+	// list means any reference.
 	references []string
 	grants     map[string][]*hizov1.AccessPath
 }
 
-// findRoutes sets w.routes.
+// findRoutes sets w.routes to the ways in which a pipeline run can use the given field of the
+// secret.
 func (w *whoQuery) findRoutes(field string) {
 	of := w.of
 	w.routes = []accessRoute{{policy.Inject, policy.Secret(of.Vault,
@@ -270,8 +274,8 @@ func (w *whoQuery) pipelinePaths(matches func(reference string) bool) map[string
 	return paths
 }
 
-// leavePipelineCommand returns the command that stops one principal from running a pipeline, and
-// leaves the pipeline's other users and workloads as they are.
+// leavePipelineCommand returns the CLI command that removes one principal's permission to run a
+// pipeline. The command does not affect the pipeline's other users and workloads.
 func leavePipelineCommand(pipeline string, who *gate.Caller) string {
 	if who.Principal.Kind == name.KindWorkload {
 		return "hizo pipeline identity remove " + pipeline + " " + who.Principal.Name
@@ -279,7 +283,7 @@ func leavePipelineCommand(pipeline string, who *gate.Caller) string {
 	return "hizo pipeline disallow " + pipeline + " " + name.ShellWord(who.Name)
 }
 
-// rolePath returns the path that a role binding gives.
+// rolePath returns an AccessPath that describes the access granted by a role binding.
 func rolePath(b fsm.RoleBinding) *hizov1.AccessPath {
 	command := "hizo role revoke " + b.Role + " " + name.ShellWord(strings.TrimPrefix(b.Principal, "user/"))
 	if b.Vault != "" {
@@ -291,8 +295,9 @@ func rolePath(b fsm.RoleBinding) *hizov1.AccessPath {
 	return &hizov1.AccessPath{Kind: "role", Name: b.Role, RevokeCommand: command}
 }
 
-// pathsOf returns the ways in which a principal can get the secret. It includes the Writer role,
-// because a Writer can change an address to which jobs send their other values.
+// pathsOf returns the ways in which a principal can access the secret. The Writer role is included
+// although it cannot reveal values. A Writer could change a stored address, and so redirect the
+// other values that jobs send to that address.
 func (w *whoQuery) pathsOf(set *policy.Set, who *gate.Caller) (paths []*hizov1.AccessPath) {
 	secret := policy.Secret(w.of.Vault, w.of.Path)
 	reach := func(t gate.Subject, runVault string) (policy.Reach, bool) {

@@ -49,8 +49,9 @@ func (s *Service) DryRun(ctx context.Context, req *hizov1.RotationRequest) (*hiz
 		})
 }
 
-// recordDryRun stores the first failure of a dry run, or clears the stored one, so that
-// `hizo status` and `hizo rotation list` show it on every later leader.
+// recordDryRun stores the first failure of a dry run, or clears the stored failure if the dry run
+// passed. The failure is replicated, so `hizo status` and `hizo rotation list` still show it after
+// a leader change.
 func (s *Service) recordDryRun(ctx context.Context, r *fsm.Rotation, found target.Report) error {
 	body := &fsm.RotationTested{Vault: r.Vault, Path: r.Path, MAC: r.MAC}
 	if i := slices.IndexFunc(found.Findings, func(f target.Finding) bool { return f.Result == target.Failed }); i >= 0 {

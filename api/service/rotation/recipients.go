@@ -7,13 +7,14 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// addRecipients adds to the response the principals that received the secret's value without
-// registering as consumers. A principal is omitted if it declared a lifetime for the value and that
-// lifetime is over.
+// addRecipients adds the secret's recipients to the response. A recipient is a principal that
+// received the value but did not register as a consumer. A recipient is omitted if it declared how
+// long it would use the value, and that time has passed.
 func addRecipients(out *hizov1.Rotation, store *fsm.Store, r *fsm.Rotation) {
 	given, now := store.Recipients(r.Vault, r.Path), store.Time()
 	if r.Attempt.State != fsm.RotationIdle && r.Attempt.Promoted == 0 {
-		// the current value is about to be replaced, so count it as old
+		// The current value is about to be replaced, so treat its recipients as holding an old
+		// value.
 		given = fsm.Recipients{Old: given.Current}
 	}
 	out.RecipientsSinceUnix = max(given.Old.Since, given.Current.Since) / 1000

@@ -33,13 +33,15 @@ import (
 type Engine interface {
 	// Check validates the options of a rotation target.
 	Check(kind string, options map[string]string) error
-	// Destinations returns what a rotation needs in its vault's allowlist.
+	// Destinations returns the entries that the vault's allowlist must contain for a rotation to
+	// reach its target.
 	Destinations(kind string, options map[string]string) []string
 	// CheckQuota returns an error if a vault's quota keeps its rotations from starting.
 	CheckQuota(store *fsm.Store, vault string) error
 	// Complete returns the options of r, with the target's defaults filled in.
 	Complete(ctx context.Context, n cluster.Leader, r fsm.Rotation) (map[string]string, error)
-	// HoldsOneValue returns the value for r.OneValue.
+	// HoldsOneValue reports whether setting a new value at the target invalidates the old value.
+	// The result is stored in r.OneValue.
 	HoldsOneValue(r fsm.Rotation) bool
 	// DryRun checks a rotation without changing anything.
 	DryRun(ctx context.Context, n cluster.Leader, r fsm.Rotation) (rotation.Report, error)
@@ -168,8 +170,9 @@ func checkActiveAttempt(a *gate.Attempt, next *fsm.Rotation) error {
 	if have, ok := a.Store.Rotation(next.Vault, next.Path); !ok || meaning(&have) == meaning(next) {
 		return nil
 	}
-	// Retry this call if the rotation changes before the commit. Do so only if the settings differ,
-	// because a running rotation changes at every step and would cause needless retries.
+	// Retry this call if the stored rotation changes before the commit. This dependency is added
+	// only when the request changes these settings. A running rotation is updated at every step, so
+	// the dependency would otherwise cause needless retries.
 	a.DependOn(fsm.ObjRotation(next.Vault, next.Path))
 	if have, _ := a.Store.Rotation(next.Vault, next.Path); have.Attempt.State != fsm.RotationIdle {
 		return apierror.Invalid("options",
@@ -267,8 +270,8 @@ func (s *Service) parseRotation(ctx context.Context, req *hizov1.SetRotationRequ
 	}
 	r.Options = fsm.NewTargetOptions(options)
 	if r.OneValue = s.engine.HoldsOneValue(r); r.OneValue && !r.RevokeIssued {
-		// A grace period could not keep the old value valid. It would only block the next rotation
-		// and writes to the secret.
+		// The target holds only one value, so a grace period cannot keep the old value valid. It
+		// would only block the next rotation and writes to the secret.
 		r.Grace = 0
 	}
 	return &parsedRotation{r, plan}, nil

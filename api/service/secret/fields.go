@@ -21,8 +21,9 @@ import (
 // in one message.
 const maxCompared = 8
 
-// Fields returns the field names of the given secret versions. Comparing their values requires the
-// reveal permission, because a caller could use a comparison to confirm a guessed value.
+// Fields returns the field names of the given secret versions. It can also compare the field values
+// across versions. That requires the reveal permission, because a caller could use a comparison to
+// confirm a guessed value.
 func (s *Service) Fields(ctx context.Context, req *hizov1.FieldsRequest) (*hizov1.FieldsResponse, error) {
 	if n := len(req.GetRefs()); n == 0 || n > maxCompared {
 		return nil, apierror.Invalid("refs", "name one secret at least and %d at most", maxCompared)
@@ -77,9 +78,10 @@ func (s *Service) Fields(ctx context.Context, req *hizov1.FieldsRequest) (*hizov
 	return out, nil
 }
 
-// groupsOf assigns a group number to each secret version in `values`. Versions without the given
-// field get 0. If `compare` is false, all other versions get 1. If it is true, they get the same
-// positive number only if the field's values are equal.
+// groupsOf assigns a group number to each secret version in `values`. Versions that lack the field
+// get 0, and versions that have it get a positive number. If `compare` is false, that number is
+// always 1. If `compare` is true, two versions get the same number only if their values of the
+// field are equal.
 func groupsOf(field string, values []map[string]secret.Bytes, compare bool) []uint32 {
 	groups := make([]uint32, len(values))
 	var seen []secret.Bytes

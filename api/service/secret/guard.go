@@ -16,7 +16,8 @@ import (
 )
 
 // This file restricts callers who may change a secret but not reveal it, such as Writers. Without
-// these guards, they could turn a change into access to values. No guard depends on a stored value.
+// these checks, such callers could use a change to gain access to secret values. The checks never
+// depend on a stored value.
 
 // guard holds the restrictions on one attempt to change a secret.
 type guard struct {
@@ -25,8 +26,9 @@ type guard struct {
 	active bool // the caller is not allowed to reveal the secret
 }
 
-// change runs a call whose only subject is a change of a secret. Every such call must use it. The
-// `body` callback takes the place of call.Body.
+// change runs a call that modifies one secret, and applies the guard checks to it. Every call that
+// modifies a secret must go through change. The call must have exactly one subject. The `body`
+// callback replaces call.Body.
 func (s *Service) change(
 	ctx context.Context, call *gate.Call, body func(*gate.Attempt, guard) (fsm.Body, error),
 ) (*gate.Result, error) {
@@ -49,8 +51,10 @@ func (s *Service) change(
 	return s.gate.Do(ctx, call)
 }
 
-// checkUnmanaged denies any change of a secret that the cluster uses to set passwords. Such a
-// secret's username field decides whose password that is. The secret need not exist yet.
+// checkUnmanaged denies the change if the secret has a rotation, or is the admin secret of a
+// rotation or lease role. The cluster uses these secrets to set passwords, so a caller who changed
+// the username field could choose whose password is set. The check applies even if the secret does
+// not exist yet.
 func (g guard) checkUnmanaged() error {
 	const advice = "so changing it requires permission to reveal it: ask a SecurityEngineer"
 	store, vault, path := g.a.Store, g.secret.Vault, g.secret.Path
@@ -69,7 +73,8 @@ func (g guard) checkUnmanaged() error {
 	return nil
 }
 
-// checkRollback denies a new version that begins with an earlier one.
+// checkRollback denies creating a new version from an earlier version if the caller may not reveal
+// the secret.
 func (g guard) checkRollback() error {
 	if g.active {
 		return gate.Deny("a rollback could restore a leaked value, so it requires permission to reveal the secret: " +
@@ -78,9 +83,10 @@ func (g guard) checkRollback() error {
 	return nil
 }
 
-// limitsFields reports whether the caller is limited to the existing field names, because a
-// pipeline turns every field into a variable. A variable such as HTTPS_PROXY would let the caller
-// redirect the pipeline's jobs. Only a pipeline in the secret's vault can have such a reference.
+// limitsFields reports whether the caller is forbidden to add new fields to the secret. That is the
+// case if the caller may not reveal the secret, and a pipeline turns all of its fields into
+// variables with #*. A new field such as HTTPS_PROXY would let the caller redirect the pipeline's
+// jobs. Only pipelines in the secret's own vault can use #*.
 func (g guard) limitsFields() bool {
 	if !g.active {
 		return false
@@ -95,8 +101,8 @@ func (g guard) limitsFields() bool {
 	return false
 }
 
-// checkNoNewFields denies the names in `fields` that the current version lacks. If there is no
-// readable current version, all names are new.
+// checkNoNewFields denies the change if `fields` has a name that the secret's current version
+// lacks. If there is no readable current version, every name is treated as new.
 func (g guard) checkNoNewFields(fields map[string][]byte) error {
 	var have []string
 	current, err := g.a.OpenDraft(fsm.Ref{Vault: g.secret.Vault, Path: g.secret.Path})
@@ -107,7 +113,8 @@ func (g guard) checkNoNewFields(fields map[string][]byte) error {
 		return err
 	}
 	for field := range fields {
-		// Do not quote the name. The denial is audited, and the name could be a value by mistake.
+		// Keep the field name out of the error. The denial is audited, and the caller may have
+		// passed a secret value as the name by mistake.
 		if !slices.Contains(have, field) {
 			return gate.Deny("a pipeline takes all its fields with #*, so a new field would become a variable of " +
 				"its jobs: set only those that `hizo secret fields` lists, or ask a SecurityEngineer to add the field")

@@ -55,8 +55,8 @@ type injection struct {
 	*Service
 	req   *hizov1.InjectRequest
 	given []grant.Reference // references in the request
-	// encrypts values to the client's key; expensive to create, so it is set only after
-	// authorization
+	// sender encrypts values to the client's key. It is expensive to create, so it is set only
+	// after authorization.
 	sender   *hybrid.Sender
 	supplied map[string]struct{} // names of the variables for which the request supplies an encrypted value
 
@@ -327,8 +327,8 @@ func (in *injection) buildResponse(res *gate.Result) (*hizov1.InjectResponse, er
 	return out, nil
 }
 
-// releasedRefs encrypts the referenced secret values to the client's key. The `given` result holds
-// the values that the request named, and `declared` holds the pipeline's variables.
+// releasedRefs encrypts the referenced secret values to the client's key. It returns the values
+// that the request named as `given`, and the pipeline's variables as `declared`.
 func (in *injection) releasedRefs(
 	res *gate.Result, out *hizov1.InjectResponse,
 ) (given []*hizov1.InjectResponse_Value, declared []*hizov1.InjectResponse_Variable, err error) {

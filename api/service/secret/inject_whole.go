@@ -91,7 +91,8 @@ func (s *Service) grantedFields(
 		Version: uint64(w.GetVersion()),
 	}
 	var refs []name.Reference
-	// Without a share, the denial must not depend on the secret's current version.
+	// First check that the secret is shared with the pipeline's vault. If it is not, skip the
+	// lookup below, because the denial must not reveal the secret's current version.
 	shared, err := a.IsShared(t.Resource, run.Pipeline.Vault)
 	if err != nil {
 		return nil, err
@@ -162,7 +163,7 @@ func sealWhole(
 }
 
 // grantedVersions returns a secret's versions and metadata. It requires only the watch permission,
-// because a watch already discloses the same version information.
+// because a caller who can watch the secret already learns the same version information.
 func (s *Service) grantedVersions(
 	ctx context.Context, t gate.Subject, w *hizov1.InjectRequest_Whole,
 ) (*hizov1.InjectResponse, error) {
@@ -193,7 +194,8 @@ func (s *Service) grantedPaths(ctx context.Context, vault string) (*hizov1.Injec
 			if ref.Vault != vault {
 				continue
 			}
-			// A reference stays in the pipeline after its share is removed.
+			// Check that the secret is still shared, because a pipeline keeps its reference after
+			// the share is removed.
 			if shared, err := a.IsShared(policy.Secret(vault, ref.Path), run.Pipeline.Vault); err != nil {
 				return err
 			} else if _, exists := a.Store.Secret(vault, ref.Path); exists && shared {

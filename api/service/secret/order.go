@@ -11,11 +11,12 @@ import (
 // encrypted for a specific version number, so the number must be chosen before the commit. Without
 // reservations, concurrent calls would all pick the same number, and only one would succeed.
 //
-// A reserved number is only a prediction. If the state machine finds it wrong, the call is retried.
+// A reserved number is only a prediction. If the state machine expects a different number, the call
+// is retried.
 //
-// A Put holds its number between its calls to reserve and done. Raft commands must be in version
-// order, so each Put waits until the previous Put has enqueued its command. If a Put fails, all
-// later numbers are wrong. New Puts then wait until the secret's queue is empty.
+// A Put holds its number from reserve until done. Raft commands must be in version order, so each
+// Put waits until the previous Put has enqueued its command. If a Put fails, the numbers reserved
+// after it are all wrong. New Puts then wait until the secret's queue is empty.
 type reservations struct {
 	mu     sync.Mutex
 	queues map[string]*versionQueue

@@ -133,7 +133,9 @@ func (s *Service) storeVersion(
 			put := &fsm.SecretPut{
 				Vault: vault.Name, Path: req.GetPath(), Version: reserved.version, CAS: cas, Data: data,
 			}
-			// Recognizing a retry by its content would confirm a guess of the stored value.
+			// SecretPutOnce detects a retry by comparing request contents. Use it only if the
+			// caller may reveal the secret, because the comparison could confirm a guess of the
+			// stored value.
 			if cas >= 0 && req.GetRetryKey() != "" && !g.active {
 				return (*fsm.SecretPutOnce)(put), nil
 			}
@@ -233,7 +235,8 @@ func (s *Service) Reveal(ctx context.Context, req *hizov1.RevealRequest) (*hizov
 	return out, nil
 }
 
-// List lists the secrets of a vault. A Writer who is limited to paths gets only the secrets there.
+// List lists the secrets of a vault. If the caller's Writer role is limited to certain paths, List
+// returns only the secrets under those paths.
 func (s *Service) List(ctx context.Context, req *hizov1.ListSecretsRequest) (*hizov1.ListSecretsResponse, error) {
 	vault := req.GetVault()
 	if _, err := name.Vault(vault); err != nil {
@@ -274,8 +277,9 @@ func (s *Service) List(ctx context.Context, req *hizov1.ListSecretsRequest) (*hi
 	})
 }
 
-// findSecrets returns at least the first `limit` secrets that a request asks for. If `only` is not
-// empty, it returns only secrets at or below those paths, unsorted and possibly with duplicates.
+// findSecrets returns the secrets that match a request. The result includes the first `limit`
+// matches, and may include more. If `only` is not empty, the result is restricted to secrets at or
+// below those paths, and may be unsorted and contain duplicates.
 func findSecrets(store *fsm.Store, req *hizov1.ListSecretsRequest, only []string, limit int) (found []fsm.Secret) {
 	if len(only) == 0 {
 		return store.Secrets(req.GetVault(), req.GetPrefix(), req.GetAfter(), limit)

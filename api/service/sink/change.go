@@ -22,8 +22,9 @@ import (
 
 const (
 	minKeepSeconds = 86400 // minimum retention, except in development clusters
-	// confirmMargin is added to the delay of a confirmed change, to allow for commit latency. The
-	// state machine requires that a full fsm.SinkDelay still remains when the confirmation commits.
+	// confirmMargin is added to the delay before a confirmed change takes effect, to allow for
+	// commit latency. The state machine requires the change to be at least fsm.SinkDelay in the
+	// future when the confirmation commits.
 	confirmMargin = 10 * time.Second
 )
 
@@ -123,8 +124,8 @@ func (s *Service) propose(
 		}
 		c := fsm.SinkChange{ID: id, By: a.Caller.Name}
 		err = fill(a, &c)
-		// Set `out` even if `fill` failed. For a retry of a request that already succeeded, gate.Do
-		// may ignore the error, and `out` is then the response.
+		// Set `out` even if `fill` failed. If this call is a retry of a request that already
+		// succeeded, gate.Do may ignore the error, and `out` is then used as the response.
 		out = sinkChangeToProto(c)
 		if out.InEffect = req.GetNow() || keepsLonger(a, c); err != nil {
 			return nil, err
@@ -158,7 +159,7 @@ func changeID(a *gate.Attempt, req proto.Message) (string, error) {
 }
 
 // keepsLonger reports whether a change sets a retention period at least as long as the current
-// period. A stored period that fails its MAC check counts as infinite.
+// period. If the stored period fails its MAC check, it is treated as infinite.
 func keepsLonger(a *gate.Attempt, c fsm.SinkChange) bool {
 	have, ok := a.Store.Retention()
 	if ok && a.VerifyMAC(have, have.MAC, fsm.ObjRetention) != nil {

@@ -15,8 +15,9 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// A member of a group in SSOProvider.Admit gets a user without roles at the first login. That
-// account can log in only while it is in one of these groups.
+// This file creates users automatically. When a member of a group in SSOProvider.Admit first logs
+// in, Hizo creates a user without roles for that account. The account can log in only while it
+// remains in one of those groups.
 
 func checkAdmit(p *fsm.SSOProvider) error {
 	switch {
@@ -33,8 +34,8 @@ func checkAdmit(p *fsm.SSOProvider) error {
 	return nil
 }
 
-// admittingGroup returns the first admitted group that the account is in, as "group/NAME". If there
-// is none, it returns the reason for denying the login.
+// admittingGroup returns the first group in `admit` that the account belongs to, as "group/NAME".
+// If there is none, it returns the reason for denying the login.
 func admittingGroup(admit []string, a *issuer.Account) (string, issuer.Why) {
 	for _, group := range admit {
 		if slices.Contains(a.Groups, group) {
@@ -49,9 +50,10 @@ func admittingGroup(admit []string, a *issuer.Account) (string, issuer.Why) {
 
 var nameWord = regexp.MustCompile(`[a-z0-9]+`)
 
-// newUserName returns the name for an admitted account's user, such as "erin-3f9a2c1d". People can
-// often choose their name at the provider. The suffix, a hash of the issuer and the subject, keeps
-// them from taking a name to which a SecurityEngineer or a policy means to grant access.
+// newUserName returns the name for a user that is created at an account's first login, such as
+// "erin-3f9a2c1d". The suffix is a hash of the issuer and the subject. People can often choose
+// their own name at the provider. Without the suffix, they could pick a name to which a
+// SecurityEngineer or a policy grants access.
 func newUserName(issuerURL string, a *issuer.Account) string {
 	const maxPrefix = 32 // bytes
 	local, _, _ := strings.Cut(strings.ToLower(a.Username), "@")

@@ -237,8 +237,8 @@ func (c *ssoCall) fail(ctx context.Context, err error) error {
 	return err
 }
 
-// logIn issues a token with the person's groups. It creates the user of a newly admitted account,
-// but never grants roles.
+// logIn issues a token that carries the person's groups. If the account logs in for the first time
+// through a group in SSOProvider.Admit, logIn also creates its user. It never grants roles.
 func (c *ssoCall) logIn(ctx context.Context, p *sso.Person, ttl time.Duration) (*hizov1.LoginResponse, error) {
 	l := &gate.Login{
 		Method: c.method, TTL: ttl, NotAfter: c.Now + maxSSOLogin.Milliseconds(),
@@ -284,8 +284,9 @@ func (c *ssoCall) logIn(ctx context.Context, p *sso.Person, ttl time.Duration) (
 }
 
 // resolveAccount returns the record that maps an identity provider account to a Hizo user. If the
-// login came with a one-time link, it returns a new record for the link's user. For the first login
-// of an admitted account, it returns a new record for a user who does not exist yet.
+// login came with a one-time link, it returns a new record for the link's user. If the account logs
+// in for the first time through a group in SSOProvider.Admit, it returns a new record for a user
+// who does not exist yet.
 func (c *ssoCall) resolveAccount(attempt *gate.Attempt, p *sso.Person) (a fsm.SSOAccount, _ issuer.Why, err error) {
 	if attempt.DependOn(fsm.ObjSSO); attempt.Store.Index(fsm.ObjSSO) != c.Version {
 		return a, sso.Changed, nil
@@ -315,19 +316,20 @@ func (c *ssoCall) resolveAccount(attempt *gate.Attempt, p *sso.Person) (a fsm.SS
 	if enabled, err := attempt.Enabled(who); !enabled || err != nil {
 		return a, whyUnbound, err
 	}
-	// Deny the login if the user is a SecurityEngineer and this login method is not enabled for
-	// that role. This rule is hard-coded, because an attacker who phished a SecurityEngineer could
-	// delete a policy. A vault's SecurityEngineer can log in, but the gate withholds that role.
+	// Deny the login if the user is a cluster-wide SecurityEngineer and this login method is
+	// disabled for that role. The rule is hard-coded, because an attacker who phished a
+	// SecurityEngineer could delete a policy. A user who is a SecurityEngineer only in a vault can
+	// log in, but the gate ignores that role for this login.
 	if engineer, err := attempt.IsEngineer(who); engineer && !c.engineers || err != nil {
 		return a, whyEngineer, err
 	}
 	return a, "", attempt.VerifyMAC(a, a.MAC, fsm.ObjSSOAccount(a.User))
 }
 
-// admitAccount returns a new record for an account that is bound to no user, if one of its groups
-// is admitted.
+// admitAccount returns a new account record for a provider account that is not bound to any user
+// yet. The account must belong to a group in SSOProvider.Admit.
 func (c *ssoCall) admitAccount(attempt *gate.Attempt, p *sso.Person) (a fsm.SSOAccount, _ issuer.Why, err error) {
-	// With this dependency, the later of two concurrent first logins starts over.
+	// Depend on the user object, so that if two first logins race, the later one is retried.
 	user := newUserName(c.issuer, p.Account)
 	index := attempt.Store.Index(fsm.ObjUser(user))
 	attempt.DependOnIndex(fsm.ObjUser(user), index)

@@ -64,8 +64,8 @@ func New(c Config) *Service {
 
 const maxClientSecret = 1 << 10 // in bytes
 
-// onSSO returns the permission to check for an action on the SSO provider. SSO has no actions of
-// its own. It uses those for JWT issuers and bindings.
+// onSSO returns the permission to check for an action on the SSO provider. SSO has no policy
+// actions of its own, and reuses the actions for JWT issuers and bindings.
 func onSSO(action policy.Action) []gate.Subject {
 	return []gate.Subject{{Action: action, Resource: policy.System(), Name: fsm.ObjSSO}}
 }

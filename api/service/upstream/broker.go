@@ -76,9 +76,10 @@ func (s *Service) ReleaseUpstream(
 	return out, nil
 }
 
-// oldSessionsEnd returns the milliseconds until a rotation terminates the sessions that use an old
-// version of the upstream's secret, or nil if no rotation will. A rotation terminates them at the
-// database (disconnect=yes), or by revoking the token of a broker that still has such sessions.
+// oldSessionsEnd returns the number of milliseconds until a rotation terminates the sessions that
+// use an old version of the upstream's secret. It returns nil if no rotation will terminate them. A
+// rotation terminates sessions either at the database (disconnect=yes), or by revoking the token of
+// the broker that holds them.
 func oldSessionsEnd(store *fsm.Store, u fsm.Upstream) *int64 {
 	r, _ := store.Rotation(u.Vault, u.Secret)
 	terminates := r.Options.Map()["disconnect"] == "yes" || r.RevokeIssued

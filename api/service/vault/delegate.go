@@ -21,7 +21,8 @@ import (
 
 const defaultQuota = 10 // percent
 
-// Delegate lets a vault have its own SecurityEngineers, or changes its quota and allowlist.
+// Delegate delegates a vault to a team, so that the vault can have its own SecurityEngineers. If
+// the vault is already delegated, Delegate changes its quota and allowlist.
 func (s *Service) Delegate(ctx context.Context, req *hizov1.DelegateRequest) (*hizov1.DelegateResponse, error) {
 	vault := req.GetName()
 	if _, err := name.Vault(vault); err != nil {
@@ -72,7 +73,7 @@ func (s *Service) Delegate(ctx context.Context, req *hizov1.DelegateRequest) (*h
 	return out, nil
 }
 
-// editAllowlist returns a vault's allowlist after the changes of a request.
+// editAllowlist applies a request's changes to a vault's allowlist, and returns the new list.
 func editAllowlist(list []string, req *hizov1.DelegateRequest) ([]string, error) {
 	add, err := parseEntries("allow", req.GetAllow())
 	if err != nil {
@@ -107,7 +108,8 @@ func parseEntries(field string, texts []string) (entries []string, _ error) {
 	return entries, nil
 }
 
-// checkPublisher rejects the delegation of the vault whose workload publishes the ID token keys.
+// checkPublisher returns an error if the workload that publishes the ID token keys belongs to the
+// vault. Such a vault must not be delegated.
 func checkPublisher(a *gate.Attempt, vault string) error {
 	a.DependOn(fsm.ObjIDProvider)
 	if p, _ := a.Store.IDProvider(); strings.HasPrefix(p.Publisher, "workload/"+vault+"/") {
@@ -117,17 +119,20 @@ func checkPublisher(a *gate.Attempt, vault string) error {
 	return nil
 }
 
-// maxNamedSettings is how many of the settings that a new allowlist would break are named.
+// maxNamedSettings limits how many settings are listed in the error for an allowlist change that
+// would break them.
 const maxNamedSettings = 10
 
-// checkSettings rejects a new allowlist that would break a setting that the previous list allows.
+// checkSettings rejects an allowlist change if one of the vault's settings needs a destination that
+// `before` allows and `after` does not.
 func (s *Service) checkSettings(ctx context.Context, store *fsm.Store, before, after outbound.Allowlist) error {
 	ctx, cancel := context.WithTimeout(ctx, grant.LookupTimeout)
 	defer cancel()
 	needed := s.destinations(store, after.Vault)
 	var missing, broken []string
 	for _, d := range slices.Sorted(maps.Keys(needed)) {
-		// A destination that no entry could allow is not a valid address, so it has never worked.
+		// Skip a destination that does not parse as an allowlist entry. It is not a valid address,
+		// so the setting has never worked.
 		entry, err := outbound.ParseEntry(d)
 		if err == nil && before.Check(ctx, d) == nil && after.Check(ctx, d) != nil {
 			missing, broken = append(missing, entry), append(broken, needed[d]...)
@@ -147,7 +152,8 @@ func (s *Service) checkSettings(ctx context.Context, store *fsm.Store, before, a
 		request.Truncate(strings.Join(missing, " --allow "), 4<<10))
 }
 
-// destinations maps what a vault's settings need in its allowlist to the names of those settings.
+// destinations returns the destinations that a vault's allowlist must contain. It maps each
+// destination to the names of the settings that need it.
 func (s *Service) destinations(store *fsm.Store, vault string) map[string][]string {
 	needed := map[string][]string{}
 	add := func(setting string, destinations ...string) {
@@ -174,7 +180,8 @@ func (s *Service) destinations(store *fsm.Store, vault string) map[string][]stri
 	return needed
 }
 
-// loginWarning returns a warning if jobs log in through a binding of a newly delegated vault.
+// loginWarning returns a warning if a newly delegated vault has claim bindings. Jobs that log in
+// through those bindings must now name their vault.
 func loginWarning(store *fsm.Store, vault string) []string {
 	for binding := range store.ClaimBindingsAfter(vault, "") {
 		return []string{fmt.Sprintf("jobs that log in through a binding such as %s must now name their vault, with --pipeline or --as", binding)}

@@ -24,7 +24,8 @@ type Engine interface {
 type Config struct {
 	Gate   *gate.Gate
 	Limits *request.Limits
-	// The engines tell what a vault's settings need in its allowlist. Each is nil if it is disabled.
+	// The engines report which allowlist entries a vault's rotations and lease roles need. An
+	// engine is nil if it is disabled.
 	Rotations Engine
 	Leases    *lease.Engine
 }

@@ -12,7 +12,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// AddShare lets the runs of another vault use a secret, a lease role or an upstream, or all of them.
+// AddShare lets the jobs of another vault use one secret, lease role or upstream of a vault, or the
+// whole vault.
 func (s *Service) AddShare(ctx context.Context, req *hizov1.ShareRequest) (*hizov1.Share, error) {
 	res, err := s.changeShare(ctx, policy.ShareAdd, req, func(a *gate.Attempt, n fsm.ShareName) (_ fsm.Body, err error) {
 		if err := checkShare(a, n); err != nil {
@@ -29,7 +30,8 @@ func (s *Service) AddShare(ctx context.Context, req *hizov1.ShareRequest) (*hizo
 	return shareToProto(fsm.Share{ShareName: n, By: res.Caller.Name, Created: res.Time}), nil
 }
 
-// checkShare rejects a share of something that does not exist, which is probably a typo.
+// checkShare returns an error if a share names a vault or object that does not exist. Such a name
+// is probably a typo.
 func checkShare(a *gate.Attempt, n fsm.ShareName) error {
 	for _, vault := range []string{n.Vault, n.With} {
 		if _, ok := a.Store.Vault(vault); !ok {
@@ -49,7 +51,8 @@ func checkShare(a *gate.Attempt, n fsm.ShareName) error {
 // RemoveShare revokes a share.
 func (s *Service) RemoveShare(ctx context.Context, req *hizov1.ShareRequest) (*hizov1.RemoveShareResponse, error) {
 	_, err := s.changeShare(ctx, policy.ShareRemove, req, func(a *gate.Attempt, n fsm.ShareName) (fsm.Body, error) {
-		// Success would suggest that the other vault has lost its access.
+		// Reject removing the share of one object while the whole vault is shared. Success would
+		// wrongly suggest that the other vault has lost its access.
 		a.DependOn(fsm.ObjVaultGrants(n.Vault))
 		if _, ok := a.Store.Share(fsm.ShareName{Vault: n.Vault, With: n.With, Kind: fsm.ShareVault}); ok && n.Kind != fsm.ShareVault {
 			return nil, apierror.Conflict("all of %s is shared with %s: run `hizo vault share remove %[1]s --with %[2]s` first",

@@ -7,7 +7,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// addUsage adds to a delegated vault how much of its quota it uses.
+// addUsage fills in v's current usage of each limit. It does so only for a delegated vault, which
+// has a quota.
 func addUsage(store *fsm.Store, v *hizov1.Vault) {
 	if v.GetQuotaPercent() == 0 {
 		return
@@ -20,7 +21,7 @@ func addUsage(store *fsm.Store, v *hizov1.Vault) {
 	}
 }
 
-// usageWarnings returns a warning for each limit of which a vault uses more than its quota.
+// usageWarnings returns a warning for each limit where the vault's usage exceeds its quota.
 func usageWarnings(v *hizov1.Vault) (warnings []string) {
 	for _, u := range v.GetUsage() {
 		if u.GetUsed() > u.GetMax() {

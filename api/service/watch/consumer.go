@@ -68,7 +68,8 @@ func (s *Service) parseUses(list []*hizov1.ConsumerUse) ([]fsm.Use, []gate.Subje
 	return uses, subjects, nil
 }
 
-// explainConflict explains the error of a call that arrived after a later call of its consumer.
+// explainConflict replaces a CONFLICT error with a clearer one. The conflict means that a
+// consumer's calls arrived out of order: a later call with the same consumer ID was applied first.
 func explainConflict(err error, id string) error {
 	if apierror.From(err).Reason != hizov1.ReasonConflict {
 		return err
@@ -210,7 +211,8 @@ func (s *Service) handleHeartbeat(
 	}
 	ttl := have[0].Expires - have[0].Seen
 	if !sameLogin {
-		// Register the consumer again, so that its access follows the login that it uses now.
+		// The heartbeat comes from a different login than the registration did. Register the
+		// consumer again, so that its access is checked against the current login.
 		req := &hizov1.RegisterConsumerRequest{Id: id, TtlSeconds: ttl / 1000}
 		for _, u := range have {
 			req.Uses = append(req.Uses, &hizov1.ConsumerUse{Vault: u.Vault, Path: u.Path, Version: u.Version})
@@ -222,8 +224,8 @@ func (s *Service) handleHeartbeat(
 		have[0].Seen, have[0].Expires = res.Now, again.GetExpiresUnixMs()
 	}
 	s.notes.set(res.Caller.Name, id, noted)
-	// To save Raft writes, queue a heartbeat only if the last committed heartbeat is at least a
-	// fifth of the TTL old.
+	// To save Raft writes, queue a heartbeat only if at least a fifth of the TTL has passed since
+	// the last committed heartbeat.
 	if res.Now-have[0].Seen >= ttl/5 {
 		s.heartbeats.add(fsm.ConsumerName{Principal: res.Caller.Name, ID: id})
 	}

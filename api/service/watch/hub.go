@@ -14,8 +14,9 @@ import (
 // buffer. When an event matches a watch, the hub wakes the watch, which then reads from the buffer.
 // A watch that has fallen too far behind reads from the store instead.
 //
-// The hub also keeps the newest events of each vault. The ring and the store are shared, so a burst
-// of events in one vault pushes out those of all others.
+// The hub also keeps a separate list of the newest events for each vault. All vaults share the ring
+// buffer and the store, so without these lists a burst of events in one vault would evict the
+// events of all other vaults.
 type hub struct {
 	store *fsm.Store
 
@@ -95,7 +96,7 @@ func (h *hub) step() bool {
 	return len(events) == hubBatch
 }
 
-// addToVault adds an event to those of its vault. h.mu must be held.
+// addToVault appends an event to its vault's list in h.byVault. h.mu must be held.
 func (h *hub) addToVault(e *fsm.Event) {
 	v := h.byVault[e.Vault]
 	if v == nil {
@@ -108,8 +109,8 @@ func (h *hub) addToVault(e *fsm.Event) {
 	v.events = append(v.events, *e)
 }
 
-// readVaults is like read, but may omit the events of vaults that are not listed. The list must have
-// no duplicates.
+// readVaults is like read, but guarantees only the events of the given vaults. Events of other
+// vaults may be omitted. `vaults` must not contain duplicates.
 func (h *hub) readVaults(at fsm.Cursor, vaults []string) (events []fsm.Event, next fsm.Cursor, ok bool) {
 	if events, next, ok = h.newestOf(at, vaults); !ok {
 		return h.read(at)
@@ -123,8 +124,8 @@ func (h *hub) readVaults(at fsm.Cursor, vaults []string) (events []fsm.Event, ne
 	return events, next, true
 }
 
-// newestOf returns the events of some vaults after a cursor, and the cursor to resume from. It
-// returns false unless the hub has all these events.
+// newestOf returns the events of the given vaults after the cursor `at`, and the cursor to resume
+// from. ok is true only if the hub holds all of these events in memory.
 func (h *hub) newestOf(at fsm.Cursor, vaults []string) (events []fsm.Event, next fsm.Cursor, ok bool) {
 	h.mu.RLock()
 	defer h.mu.RUnlock()

@@ -222,15 +222,16 @@ func TestHubAfterRestores(t *testing.T) {
 	}
 }
 
-// asleep adds a sleeping watch that has read all events.
+// asleep subscribes a watch to the hub, and puts it to sleep as if it had read all events.
 func asleep(h *hub, a alarm, topics ...topic) *subscriber {
 	s := h.subscribe(topics)
 	h.sleep(s, h.to, h.count.Load(), a)
 	return s
 }
 
-// An event wakes only the watches that match it, and they resume just before the event. The other
-// watches later resume after the event, without having to read it.
+// An event wakes only the watches that match it, and their cursors point just before the event.
+// When the other watches wake later, their cursors are already past the event, so they need not
+// read it.
 func TestHubWakesByTopic(t *testing.T) {
 	n := newHistory(t).begin()
 	h := newHub(n.store)

@@ -9,8 +9,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// From any cursor, reading some vaults gives the same events of those vaults as the store does. The
-// vaults have fewer and more events than the hub keeps for each.
+// From any cursor, readVaults returns the same events for the requested vaults as the store does.
+// Some vaults have fewer events than the hub keeps per vault, and some have more.
 func TestReadVaultsAgreesWithTheStore(t *testing.T) {
 	n, random := newHistory(t).begin(), rand.New(rand.NewPCG(1, 2))
 	vaults, versions := []string{"ml", "ml", "ml", "ml", "a", "a", "b", "c", "d", "e", "f"}, map[string]uint32{}

@@ -58,7 +58,7 @@ func (n *notes) set(principal, id string, uses []*hizov1.ConsumerUse) {
 	}
 }
 
-// get returns the note about the version that a consumer uses.
+// get returns the consumer's note on the secret version that it uses.
 func (n *notes) get(c fsm.Consumer) string {
 	n.mu.Lock()
 	defer n.mu.Unlock()

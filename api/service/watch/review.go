@@ -12,19 +12,22 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Consumers, and recipients with an expiry, make a rotation wait only while their principal has
-// access to the secret. The leader authorizes them again after every change of the state. It does
-// not look at what has changed, so no way of losing access can be missed.
+// A rotation waits for consumers, and for recipients that declared how long they use a value. It
+// should wait only while their principal still has access to the secret. So after every state
+// change, the leader authorizes all of them again. This is called a review. A review ignores what
+// has changed, so it cannot miss any cause of lost access.
 
-// The pause after a review is reviewPauseFactor times as long as the review took, which limits
-// reviews to about 3% of a CPU. These constants also bound the pause.
+// The leader pauses between access reviews for reviewPauseFactor times the duration of the last
+// review. This limits reviews to about 3% of a CPU. minReviewPause and maxReviewPause bound the
+// pause.
 const (
 	reviewPauseFactor = 30
 	minReviewPause    = 50 * time.Millisecond
 	maxReviewPause    = 5 * time.Second
 )
 
-// reviewContinuously reviews access on the leader until ctx is done.
+// reviewContinuously repeatedly rechecks, while this node is the leader, whether consumers and
+// recipients still have access to their secrets. It runs until ctx is done.
 func (s *Service) reviewContinuously(ctx context.Context) {
 	for {
 		changed, pause := s.hub.store.Notable(), minReviewPause
@@ -65,8 +68,9 @@ func (s *Service) commitReview(ctx context.Context, review *fsm.AccessReview) bo
 	return err == nil
 }
 
-// reviewAccess returns the consumers and recipients whose access differs from what is stored. It
-// skips those that can't be decided now, for example because this node is no longer the leader.
+// reviewAccess returns the consumers and recipients that have gained or lost access, compared with
+// the stored state. It skips any whose access cannot be evaluated now, for example because this
+// node is no longer the leader.
 func (s *Service) reviewAccess(ctx context.Context) *fsm.AccessReview {
 	out, r := &fsm.AccessReview{}, reviewer{gate: s.gate, store: s.hub.store}
 	for c := range r.store.Registrations() {

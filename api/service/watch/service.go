@@ -222,12 +222,14 @@ type watch struct {
 	checked access            // as of the last permission check
 	sent    access            // as of the last call to sendPosition
 	own     string            // the caller's pipeline (VAULT/NAME), as far as the stream has reported
-	// log index up to which a watch of the pipeline has reported changes of the policies
+	// policiesAt is used by a pipeline watch. It is the Raft log index up to which policy changes
+	// have been reported to the client.
 	policiesAt uint64
 }
 
-// access holds what decides which values a job gets. When it changes, the client must resync. It
-// holds no change marks of other vaults, so their unrelated changes cause no resync.
+// access is a snapshot of the state that determines which values a job receives. When the snapshot
+// changes, the client must resync. It does not track modifications of other vaults, so unrelated
+// changes there cause no resync.
 type access struct {
 	reads    []fsm.Read      // for injectable secrets: the caller's token, pipeline and policies
 	shares   []fsm.ShareName // for injectable secrets: see grant.Injectable.Shares
@@ -251,7 +253,7 @@ func (s *Service) Watch(req *hizov1.WatchRequest, stream grpc.ServerStreamingSer
 	open := &gate.Call{AllowFollower: true, Prepare: func(a *gate.Attempt) error { return a.SetSubjects(w.subjects) }}
 	var memory, slot *limit.Slot
 	defer func() { memory.Release(); slot.Release() }()
-	// count the stream against the limits once it is authorized
+	// Body runs after authorization, so only authorized streams are charged to the limits.
 	open.Body = func(a *gate.Attempt) (_ fsm.Body, err error) {
 		if slot != nil {
 			return nil, nil // an earlier attempt has counted it
@@ -270,7 +272,8 @@ func (s *Service) Watch(req *hizov1.WatchRequest, stream grpc.ServerStreamingSer
 		}
 		open.Self, open.Detail = policy.Watch, "pipeline"
 		open.Prepare = func(a *gate.Attempt) error {
-			// A user must be allowed to run the pipeline. A workload may always open this watch.
+			// A user may open this watch only if they may run the pipeline. A workload may always
+			// open it.
 			err := job.Prepare(a)
 			own = a.PipelineName()
 			return err
@@ -298,8 +301,8 @@ func (s *Service) Watch(req *hizov1.WatchRequest, stream grpc.ServerStreamingSer
 
 // begin finds the cursor that the stream starts from.
 func (k *watch) begin(ctx context.Context, cursor string) error {
-	// A watch of all secrets that the caller may inject cannot resume from a cursor, because that
-	// set of secrets may have changed.
+	// A watch of all injectable secrets never resumes from a cursor, because the set of secrets
+	// that the caller may inject can have changed in the meantime.
 	if cursor == "" || k.injectable {
 		k.at, k.policiesAt = k.result.Store.EventsEnd(), k.result.Store.Index(fsm.ObjPolicies)
 		return k.sendPosition(ctx, cursor != "")
@@ -362,7 +365,8 @@ func (k *watch) follow(ctx context.Context) error {
 				return err
 			}
 		}
-		// Policies and shares also decide which of its values a run of the pipeline gets.
+		// Policies and vault shares also determine which values the pipeline's runs receive, so
+		// tell the client to resync when they change.
 		changed := k.result.Store.Index(fsm.ObjPolicies)
 		if k.pipeline && (changed > k.policiesAt || !k.checked.equal(&k.sent)) {
 			k.policiesAt = max(k.policiesAt, changed)
@@ -412,8 +416,8 @@ func (k *watch) send(m *hizov1.WatchResponse) error {
 	return k.out.send(m)
 }
 
-// sendPosition sends the current versions of the watched secrets. The stream's cursor was set
-// before these versions are read, so any concurrent change is still sent later as an event.
+// sendPosition sends the current versions of the watched secrets. The stream's cursor is set before
+// sendPosition reads these versions, so any concurrent change is still sent later as an event.
 func (k *watch) sendPosition(ctx context.Context, resync bool) error {
 	p := &hizov1.WatchResponse_Position{Resync: resync}
 	for _, t := range k.subjects {
@@ -479,8 +483,8 @@ func (k *watch) matchesEvent(a *gate.Attempt, e *fsm.Event) (bool, error) {
 		if e.Kind != fsm.EventPipelineChanged {
 			return false, nil
 		}
-		// Also match the pipeline that the caller had before, so that the caller is notified of
-		// being removed from it.
+		// Also match events for the caller's previous pipeline, so that the caller learns that it
+		// was removed from that pipeline.
 		if changed := e.Vault + "/" + e.Path; changed != k.own && changed != a.PipelineName() {
 			return false, nil
 		}

@@ -6,8 +6,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// topic is a class of events that a watch subscribes to. An event wakes the watches subscribed to
-// its topic. Topics may be broader than the watch's filters, but must never be narrower.
+// topic is a class of events that a watch subscribes to. An event wakes the watches that subscribe
+// to its topic. A watch's topics must cover every event that its filters match, and may cover more.
 type topic struct {
 	kind        topicKind
 	vault, path string
@@ -116,8 +116,8 @@ func (h *hub) wakeEach(subscribers map[*subscriber]struct{}) {
 	}
 }
 
-// wakeFor wakes the watches that an event matches. The caller must hold h.mu, and must not have
-// advanced h.to past the event yet.
+// wakeFor wakes the watches that match the event e. The caller must hold h.mu, and must call
+// wakeFor before it advances h.to past e.
 func (h *hub) wakeFor(e *fsm.Event) {
 	h.wakeEach(h.byTopic[topic{topicPath, e.Vault, e.Path}])
 	for n := range len(e.Path) + 1 {

@@ -30,12 +30,14 @@ const (
 // permission.
 const JobHint = "a job gets its values from `hizo agent`, which serves this API too, or from `hizo run`"
 
-// readTries is the maximum number of attempts to read a version that is concurrently restored.
+// readTries limits how often a read is attempted when the version is undeleted concurrently.
 const readTries = 3
 
-// Handler serves the paths of Vault's key/value secrets engine. It never passes on a request's token.
+// Handler serves the paths of Vault's key/value secrets engine. It never forwards a request's token
+// to Secrets.
 type Handler struct {
-	// Secrets makes the calls. Its errors must have a gRPC status with the ErrorInfo detail.
+	// Secrets is the client for the SecretService RPCs. Its errors must have a gRPC status with the
+	// ErrorInfo detail.
 	Secrets hizov1.SecretServiceClient
 }
 
@@ -52,8 +54,8 @@ func (h Handler) Serve(ctx context.Context, r wire.Request) (resp *wire.Response
 	if err == nil {
 		resp, err = h.route(ctx, target{r, vault, kind, path})
 	}
-	// Report a missing secret only in a vault that exists. Any other path may belong to a secrets
-	// engine that Hizo does not have, such as database/creds/ROLE.
+	// Report a missing secret only if the vault exists. If it does not, the path may be meant for a
+	// secrets engine that Hizo lacks, such as database/creds/ROLE.
 	if wire.IsNotFound(err) || status.Code(err) == codes.NotFound {
 		switch failed := h.FindVault(ctx, vault, "look for the vault"); status.Code(failed) {
 		case codes.OK, codes.PermissionDenied:
@@ -169,8 +171,9 @@ func (h Handler) IsSecret(ctx context.Context, vault, path string) (bool, error)
 	return err == nil, err
 }
 
-// isSecretOrDenied is like IsSecret, but fails with status 403 if the caller is not allowed to find
-// out. Deletions use it, so that they never go ahead on a path that might be ambiguous.
+// isSecretOrDenied is like IsSecret, but fails with status 403 if the caller is not allowed to
+// check whether the secret exists. Delete requests use it, so that they never act on a path that
+// might be ambiguous.
 func (h Handler) isSecretOrDenied(ctx context.Context, vault, path string) (bool, error) {
 	_, err := h.versions(ctx, vault, path)
 	switch {
@@ -183,7 +186,8 @@ func (h Handler) isSecretOrDenied(ctx context.Context, vault, path string) (bool
 	return err == nil, err
 }
 
-// IsFolder reports whether a folder has a secret, and the caller is allowed to list the vault.
+// IsFolder reports whether a folder contains at least one secret. It returns false if the caller is
+// not allowed to list the vault.
 func (h Handler) IsFolder(ctx context.Context, vault, path string) (bool, error) {
 	if len(path) == name.MaxPath { // no longer path exists, and List would reject the prefix
 		return false, nil
@@ -267,8 +271,8 @@ func (h Handler) ignoreNotFound(ctx context.Context, vault string, err error) er
 	return nil
 }
 
-// FindVault returns an error unless the vault exists and the caller is allowed to list it. The
-// reason argument is stored in the audit record.
+// FindVault returns nil if the vault exists and the caller is allowed to list it, and an error
+// otherwise. The reason argument is stored in the audit record.
 func (h Handler) FindVault(ctx context.Context, vault, reason string) error {
 	_, err := h.Secrets.List(ctx, &hizov1.ListSecretsRequest{Vault: vault, Limit: 1, Reason: reason})
 	return err

@@ -22,7 +22,8 @@ func (h Handler) readConfig(ctx context.Context, r target) (*wire.Response, erro
 	return &wire.Response{Data: wire.Config()}, err
 }
 
-// configure handles a request to configure a KV mount. It accepts only the settings in effect.
+// configure handles a request to configure a KV mount. The settings cannot be changed, so it
+// accepts only values that equal the current ones.
 func (h Handler) configure(ctx context.Context, r target) (*wire.Response, error) {
 	body, err := r.Body()
 	if err != nil {

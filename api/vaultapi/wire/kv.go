@@ -39,9 +39,9 @@ func (v Version) json() versionJSON {
 	return versionJSON{v.Number, Time(v.Created), Time(v.Deleted), v.Destroyed, v.Custom}
 }
 
-// Secret returns the response to a read of a path of the given kind, "data" or KindV1. Fields named
-// in JsonFields hold JSON text, where an empty value means null. All other fields are strings.
-// Secret returns an error if a field is not valid UTF-8.
+// Secret returns the response to a read of a secret. `kind` is the kind of endpoint, either "data"
+// or KindV1. The fields listed in secret.JsonFields hold JSON text, where an empty value means
+// null. All other fields are strings. Secret returns an error if a field is not valid UTF-8.
 func Secret(kind string, secret *hizov1.RevealResponse) (*Response, error) {
 	fields, jsonFields := secret.GetFields(), secret.GetJsonFields()
 	data := make(Object, len(fields))

@@ -16,7 +16,8 @@ import (
 // MountsPath is the prefix of the endpoint that looks up which mount holds a path.
 const MountsPath = "sys/internal/ui/mounts/"
 
-// KindV1 is the kind of a path that has the form of KV version 1, MOUNT/PATH.
+// KindV1 is the endpoint kind that Request.KV returns for a path in the KV version 1 form,
+// MOUNT/PATH.
 const KindV1 = "v1"
 
 // isKind reports whether a segment names an endpoint of KV version 2 in Vault or OpenBao.
@@ -66,14 +67,14 @@ func (r Request) KV() (vault, kind, path string, err error) {
 	return "", "", "", Invalid("%v", err)
 }
 
-// Exists reports whether a valid path names a secret, or a folder. It must not return true unless
-// the caller has permission to find that out.
+// Exists is a function that reports whether a secret or folder exists at a valid path. It may
+// return true only if the caller has permission to know that.
 type Exists func(ctx context.Context, vault, path string) (bool, error)
 
-// CheckUnambiguous returns a 400 error if a KV request has two meanings. For example,
-// team/x/data/db is the secret x/db in KV version 2, and the secret x/data/db in version 1. The
-// request is rejected if the latter exists. A path whose second segment names an endpoint always
-// means version 2, so that every secret stays reachable.
+// CheckUnambiguous returns a 400 error if a KV request could refer to two different secrets. For
+// example, team/x/data/db means the secret x/db in KV version 2, but the secret x/data/db in
+// version 1. The request is rejected if x/data/db exists. If the second segment of a path is an
+// endpoint name, the path always means version 2, so that every secret stays reachable.
 func (r Request) CheckUnambiguous(ctx context.Context, isSecret, isFolder Exists) error {
 	vault, literal, _ := strings.Cut(r.Path, "/")
 	switch {
@@ -85,7 +86,8 @@ func (r Request) CheckUnambiguous(ctx context.Context, isSecret, isFolder Exists
 	return rejectExisting(ctx, vault, literal, isSecret)
 }
 
-// rejectExisting returns a 400 error if a path that contains the name of an endpoint exists.
+// rejectExisting returns a 400 error if a secret or folder exists at path. It is called for paths
+// that are ambiguous because they contain an endpoint name, such as "data".
 func rejectExisting(ctx context.Context, vault, path string, exists Exists) error {
 	if _, err := name.Path(path); err == nil {
 		if found, err := exists(ctx, vault, path); !found {
@@ -97,13 +99,14 @@ func rejectExisting(ctx context.Context, vault, path string, exists Exists) erro
 	return nil
 }
 
-// otherEndpoint matches a mount's settings, and common reads of Vault's other secrets engines.
-// Names that are also common in KV paths, such as keys/NAME, match only below an engine's name.
+// otherEndpoint matches the path of a mount's settings, and paths that are commonly read from
+// Vault's other secrets engines. Patterns that are also common in KV paths, such as keys/NAME,
+// match only after the name of such an engine.
 var otherEndpoint = regexp.MustCompile(`/(config|(creds|static-creds?|static-roles|sts)/[^/]+)$|` +
 	`(^|/)(aws|database|pki|ssh|totp|transit)/(ca|certs?|code|config|crl|export|issuers?|keys|roles)(/|$)`)
 
-// Missing returns the error for a KV version 1 request that found nothing. It is NotFound, unless
-// the client probably meant an endpoint that Hizo does not have.
+// Missing returns the error for a KV version 1 request that found nothing. If the client probably
+// meant an endpoint that Hizo does not have, the error is a 400. Otherwise it is NotFound.
 func (r Request) Missing() *Error {
 	if otherEndpoint.MatchString(r.Path) {
 		return Invalid("no such secret, or an unsupported path: Hizo has no secrets engine other than KV, " +
@@ -113,7 +116,8 @@ func (r Request) Missing() *Error {
 }
 
 // AmbiguousConfig returns the error for a read of VAULT/config if the vault has a secret named
-// "config". A client of KV version 1 means that secret, and a client of version 2 the settings.
+// "config". To a KV version 1 client, that path means the secret. To a version 2 client, it means
+// the mount's settings.
 func AmbiguousConfig(vault string) *Error {
 	return Invalid("%s/config names both the mount's settings and a secret: read the secret at %[1]s/data/config", vault)
 }
@@ -128,14 +132,17 @@ func (r Request) Mount() (vault, path string, ok bool) {
 
 // MountLookup returns the response to a request to MountsPath.
 //
-// `vault kv get -mount=team/kv db` looks up team/kv, and appends db to whichever mount it gets. The
-// mount team/ would make it read team/db. `vault kv get team/kv` sends the same lookup. Therefore
-// the CLI gets every path as a mount of its own, even if it is a secret, and everything that it
-// appends stays below that path. Other clients get the vault for a secret that is not also a
-// folder, because Spring Vault 4.1.2 misreads a field named "data" if the secret is its own mount.
+// `vault kv get -mount=team/kv db` looks up team/kv, and appends db to the mount in the response.
+// If the response were team/, the CLI would wrongly read team/db. `vault kv get team/kv` sends the
+// same lookup, so the two cases cannot be told apart. For the CLI, MountLookup therefore returns
+// the requested path itself as the mount, even if the path is a secret.
 //
-// A mount cannot contain the name of an endpoint, so it ends before that segment. If such a path is
-// a folder, the client may be using it as a mount, and the lookup fails with status 400.
+// For other clients, MountLookup returns the vault as the mount if the path is a secret and not
+// also a folder. Spring Vault 4.1.2 misreads a field named "data" if the secret is its own mount.
+//
+// A mount cannot contain an endpoint name, so the mount ends before such a segment. If a path with
+// such a segment is a folder, the client may be using it as a mount, and the lookup fails with
+// status 400.
 func (r Request) MountLookup(ctx context.Context, isSecret, isFolder Exists) (*Response, error) {
 	vault, path, _ := r.Mount()
 	folder := strings.Split(path, "/")

@@ -9,8 +9,9 @@ import (
 )
 
 // The Vault 2.0.1 CLI looks up the path or the -mount flag, and then requests MOUNT/data/REST
-// (command/kv_get.go and kv_helpers.go). Every path must reach the secret that it names, whether or
-// not that secret exists. So must every folder that is used as -mount, unless its lookup fails.
+// (command/kv_get.go and kv_helpers.go). That request must reach the secret that the user named,
+// whether or not the secret exists. If a folder is passed as -mount, either the request must reach
+// the named secret, or the lookup must fail.
 func TestMountLookupLeadsToTheNamedSecret(t *testing.T) {
 	lookup := func(asked string, exists bool) string {
 		probe := func(context.Context, string, string) (bool, error) { return exists, nil }

@@ -38,7 +38,8 @@ func Parse(r *http.Request) (Request, error) {
 	if len(query["version"]) > 1 || len(query["list"]) > 1 {
 		return Request{}, Invalid("the query names version or list twice")
 	}
-	// These parameters ask for other data, so they are unsafe to ignore.
+	// Reject these parameters instead of ignoring them, because they change which data the client
+	// expects.
 	for _, key := range []string{"help", "scan", "after", "read_snapshot_id"} {
 		if query.Get(key) != "" {
 			return Request{}, Invalid("the parameter %s is not supported: see docs/reference/vault-api.md", key)

@@ -110,7 +110,8 @@ func Denied(why string) *Error {
 }
 
 // NotFound returns the 404 error for a secret, a version or a folder that does not exist. No other
-// error may have this status: clients discard the message of a 404, and go on without the secret.
+// error may use status 404, because clients discard the message of a 404 and continue without the
+// secret.
 func NotFound() *Error { return &Error{Status: http.StatusNotFound} }
 
 // IsNotFound reports whether err is the error that NotFound returns.

@@ -37,8 +37,9 @@ func MessageOf(err error) string { return status.Convert(err).Message() }
 // current version.
 func IsWrongCAS(err error) bool { return InfoOf(err).GetMetadata()[hizov1.InfoCurrentVersion] != "" }
 
-// ErrorOf maps an error to the HTTP status and message that Vault clients expect. The code
-// NotFound becomes 400: where it means a missing secret, package kv has replaced it.
+// ErrorOf maps an error to the HTTP status and message that Vault clients expect. The gRPC code
+// NotFound becomes 400, not 404. Package kv has already converted the errors for missing secrets to
+// 404.
 func ErrorOf(err error) *Error {
 	if e, ok := errors.AsType[*Error](err); ok {
 		return e

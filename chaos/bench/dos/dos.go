@@ -29,8 +29,8 @@ type options struct {
 	growth time.Duration
 }
 
-// Run runs the scenario with these command-line arguments. It is skipped on a machine that cannot
-// create network namespaces.
+// Run runs the scenario with the given command-line arguments. It skips the scenario on a machine
+// that cannot create network namespaces.
 func Run(ctx context.Context, args []string) error {
 	o := options{Config: testbed.Config{Nodes: 3, HSM: "softhsm", SnapshotMiB: 64}}
 	flags := harness.NewFlags("dos", &o.Config)

@@ -108,7 +108,8 @@ func reveal(ctx context.Context, c *testbed.Cluster) ([]time.Duration, error) {
 	return slices.Concat(took[:]...), cmp.Or(errs[:]...)
 }
 
-// logIn logs in from a new address, to the account whose password the attacker is guessing.
+// logIn logs in to the account whose password the attacker is guessing. It connects from a new IP
+// address.
 func logIn(ctx context.Context, c *testbed.Cluster) error {
 	newcomer, err := c.NewExternalClient()
 	if err != nil {

@@ -38,7 +38,7 @@ func Run(ctx context.Context, args []string) error {
 	return measure(ctx, o, os.Stdout)
 }
 
-// kind is one way to take leadership away from the leader.
+// kind is a type of trial. Each kind makes the leader lose leadership in a different way.
 type kind struct {
 	id, name string
 	sig      syscall.Signal // signal sent to the leader; 0 means a leadership transfer instead

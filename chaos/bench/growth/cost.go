@@ -85,7 +85,8 @@ func (b *bench) cost(ctx context.Context, name string, n, concurrency int, do ca
 		}
 	}
 	b.add(figure{name: name + ": CPU time", unit: "µs", value: harness.Quantile(c.micros, 0.5), compared: true})
-	// When the two clusters are compared, values below 4 KiB (one SSTable block) count as 4 KiB.
+	// When the two clusters are compared, values below 4 KiB (one SSTable block) are rounded up to
+	// 4 KiB.
 	b.add(figure{
 		name: name + ": bytes read", unit: "KiB", value: harness.Quantile(c.kib, 0.5), compared: true, least: 4,
 	})

@@ -120,8 +120,8 @@ func (b *bench) audit(ctx context.Context) error {
 			}
 		}
 	}
-	// Measure only the RPC that `hizo audit verify --state` makes. The command itself would first
-	// have to verify the whole log, which takes minutes.
+	// Measure only the RPC that `hizo audit verify --state` makes. Running the command itself would
+	// take minutes, because it would first have to verify the whole log.
 	verify := func(ctx context.Context, _ int) error {
 		_, err := b.ExportSize(ctx, verified)
 		return err

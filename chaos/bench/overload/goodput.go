@@ -18,7 +18,7 @@ import (
 	"github.com/hizo/hizo/chaos/testbed"
 )
 
-// The limits outside of which Run fails.
+// Run fails if a result is outside these limits.
 const (
 	minGoodput  = 0.8 // goodput under overload, as a fraction of the peak
 	maxRecovery = 5 * time.Second
@@ -30,9 +30,9 @@ type load struct {
 	deadline time.Duration
 }
 
-// Run measures goodput, which is the rate of requests that succeed within their deadline. The nodes
-// get only a part of the CPU time, so that the same machine can generate several times the load
-// that they can serve.
+// Run measures goodput, which is the rate of requests that succeed within their deadline. The
+// nodes' CPU time is throttled, so that a load generator on the same machine can send several times
+// more requests than the nodes can serve.
 func Run(ctx context.Context, args []string) (err error) {
 	cfg := testbed.Config{Nodes: 3, HSM: "software", Loopback: true}
 	flags := harness.NewFlags("overload", &cfg)
@@ -63,7 +63,7 @@ func Run(ctx context.Context, args []string) (err error) {
 		}
 	}
 	defer testbed.Throttle(c.Nodes, *cpu, true)()
-	// Keep the load generator from taking the nodes' share of the CPUs.
+	// Keep the load generator from starving the nodes of CPU time.
 	debug.SetGCPercent(400)
 	if out, err := exec.CommandContext(ctx, "bash", "-c", `cd /proc/$PPID/task && renice 19 *`).CombinedOutput(); err != nil {
 		return fmt.Errorf("renice: %w: %s", err, out)
@@ -104,7 +104,8 @@ func (l *load) send(ctx context.Context, i int) bool {
 	return err == nil
 }
 
-// measureCapacity returns the goodput per second with callers that each wait for their response.
+// measureCapacity returns the number of successful requests per second under a closed-loop load, in
+// which each caller waits for its response before sending the next request.
 func (l *load) measureCapacity(ctx context.Context, callers int, duration time.Duration) int {
 	var next, good atomic.Int64
 	var wg sync.WaitGroup
@@ -158,8 +159,8 @@ func (l *load) offer(ctx context.Context, rates []int) []second {
 	return seconds
 }
 
-// report prints the results, and returns an error if they are outside the limits. The first
-// `overloaded` seconds had the overload.
+// report prints the results, and returns an error if they are outside the limits. `overloaded` is
+// the number of seconds at the start of the run during which the cluster was overloaded.
 func report(seconds []second, overloaded, peak int) error {
 	fmt.Println("\nsecond  offered  goodput   failed     late")
 	var good int64

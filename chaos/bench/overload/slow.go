@@ -15,11 +15,13 @@ import (
 	"github.com/hizo/hizo/chaos/testbed"
 )
 
-// largestValue is the size limit of a secret version, less the name of its one field.
+// largestValue is the size of the largest possible value: the size limit of a secret version, minus
+// the length of the field name.
 const largestValue = 512<<10 - len("f")
 
-// commands must succeed under every condition. They are a password login, the README's quick start,
-// the largest secret in both directions, and both status commands. $V is a new vault name.
+// commands lists the shell commands that must succeed even with slow CPUs or a slow network. They
+// cover a password login, the README's quick start, writing and reading the largest possible
+// secret, and both status commands. $V is a new vault name.
 var commands = []string{
 	`hizo login --user admin --password-stdin <"$WORK/password"`,
 	`hizo secret import $V/app .env`,

@@ -72,8 +72,9 @@ func (b *bench) row(ctx context.Context, r region) (cells []string, missed []err
 	}
 	for _, c := range []struct {
 		name string
-		// The number of new connections and RPCs that the operation needs. Each RPC takes one round
-		// trip from the client to the leader, and one from the leader to the nearest voter.
+		// connections and calls are the numbers of new connections and of RPCs that the operation
+		// needs. Each RPC takes one round trip from the client to the leader, and one from the
+		// leader to the nearest voter.
 		connections, calls time.Duration
 		start              time.Duration
 		one                sample

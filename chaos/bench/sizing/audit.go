@@ -92,7 +92,8 @@ func (w *bench) printSearchTimes() error {
 	return nil
 }
 
-// compare runs this scenario with the binary of another commit, and prints both results.
+// compare runs this scenario with a benchmark binary built from another commit, and prints the
+// results of both builds.
 func (w *bench) compare(grown int64, cpu time.Duration) error {
 	cmd := exec.Command(w.before, "sizing", "-dir", w.dir+"/before", "-secrets", strconv.Itoa(w.secrets), "-records",
 		strconv.Itoa(w.records))

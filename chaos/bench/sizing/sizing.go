@@ -1,9 +1,9 @@
-// Package sizing measures the disk and memory that a node needs for a number of secrets and audit
-// records.
+// Package sizing measures the disk space and memory that a node needs for a given number of secrets
+// and audit records.
 //
-// It starts no cluster. It applies the records that a cluster would commit, with encrypted values,
-// directly to one state machine. Raft's log is left out, because its size is bounded
-// (docs/concepts/scaling.md).
+// It starts no cluster. It generates the records that a cluster would commit, including encrypted
+// values, and applies them directly to one state machine. The Raft log is not measured, because its
+// size is bounded (docs/concepts/scaling.md).
 package sizing
 
 import (
@@ -67,9 +67,9 @@ type bench struct {
 	out     io.Writer
 }
 
-// The simulated cluster commits one Raft entry of perEntry records every `pace` milliseconds, or
-// 3,200 records per second. At this rate, no stored request ID expires during the run, as on a busy
-// day.
+// The simulated cluster commits one Raft entry of perEntry records every `pace` milliseconds, which
+// is 3,200 records per second. At this rate, no stored request ID expires during the run, just as
+// in a busy cluster.
 const (
 	perEntry = 64
 	pace     = 20

@@ -64,8 +64,9 @@ func (a *activity) repeat(ctx context.Context) {
 		running <- struct{}{}
 		wg.Go(func() {
 			defer func() { <-running }()
-			// Cancel the call only after ctx is done, rather than giving it ctx's deadline. This
-			// way, a call interrupted by the end of the run is never counted as a failure.
+			// Cancel the call after ctx is done, instead of giving the call ctx's deadline. ctx is
+			// then always done before an interrupted call returns, so that call is not counted as a
+			// failure.
 			call, cancel := context.WithTimeout(context.WithoutCancel(ctx), callTimeout)
 			defer cancel()
 			defer context.AfterFunc(ctx, cancel)()

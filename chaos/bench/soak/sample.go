@@ -31,7 +31,8 @@ type sample struct {
 	disk              float64
 	fast, usual, slow float64 // 10th, 50th and 99th latency percentiles
 	busy              float64 // load average of the machine, per CPU
-	// if set, the node did not respond, and only the requests, anonymous and peak fields are valid
+	// unresponsive is true if the node did not respond. Only the requests, anonymous and peak
+	// fields are then valid.
 	unresponsive bool
 }
 

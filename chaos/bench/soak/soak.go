@@ -108,8 +108,8 @@ func soak(ctx context.Context, o options, l *load) error {
 	return errors.Join(failures...)
 }
 
-// restart repeatedly kills and restarts one node. It is always the same node, so that the others
-// accumulate uptime.
+// restart repeatedly kills and restarts n. Only this one node is restarted, so that the other nodes
+// run long enough to show leaks.
 func restart(ctx context.Context, n *testbed.Node, every time.Duration) error {
 	tick := time.Tick(every)
 	for i := 0; i < restarts && wait(ctx, tick); i++ {

@@ -24,12 +24,13 @@ const (
 type quantity struct {
 	name string
 	of   func(sample) float64
-	// The next three fields add up to the growth allowed from one third of the run to the next.
+	// The run is split into thirds. The sum of the next three allowances is how much the value may
+	// grow from one third to the next.
 	noise      float64 // absolute allowance
 	share      float64 // allowance as a fraction of the earlier value
 	perRequest float64 // allowance for each request served in between
-	// waits is true if the value includes time spent waiting for a CPU. If the machine's load
-	// average rises, the value may then rise in proportion.
+	// waits is true if the value includes time spent waiting for a CPU. Such a value is allowed to
+	// grow in proportion to the machine's load average.
 	waits bool
 }
 
@@ -99,8 +100,8 @@ func responsive(samples []sample) []sample {
 	return slices.DeleteFunc(slices.Clone(samples), func(s sample) bool { return s.unresponsive })
 }
 
-// thirds splits the samples after the warm-up into three parts. It returns nil if there are too
-// few.
+// thirds splits the samples taken after the warm-up into three consecutive groups. It returns nil
+// if there are fewer than minSamples such samples.
 func thirds(samples []sample) [][]sample {
 	warm := slices.DeleteFunc(responsive(samples), func(s sample) bool { return s.requests < warmRequests })
 	n := len(warm)

@@ -22,7 +22,7 @@ type burst struct {
 	jobs       int
 
 	oneAddress, secretIDs, kill, watch bool
-	// systems to run the burst against, in addition to the current Hizo build
+	// others lists the systems to run the burst against, in addition to the current Hizo build.
 	others []string
 }
 
@@ -61,8 +61,8 @@ func (b *bench) burstRound(ctx context.Context) error {
 	return nil
 }
 
-// newOrder prepares the jobs of a burst. The jobs use source IP addresses that no earlier burst has
-// used.
+// newOrder prepares the jobs of a burst, and returns the order that tells worker processes to run
+// them. The jobs use source IP addresses that no earlier burst has used.
 func (b *bench) newOrder(ctx context.Context, s *system, k burst) (order, error) {
 	t, _, err := b.newTarget(ctx, s, usualValues)
 	if err != nil {

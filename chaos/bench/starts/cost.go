@@ -69,7 +69,8 @@ func (b *bench) idleRound(ctx context.Context) error {
 	return nil
 }
 
-// cpuRound measures the leader's CPU time per start, once for each system and number of values.
+// cpuRound measures the leader's CPU time per job start, once for each combination of system and
+// number of values.
 func (b *bench) cpuRound(ctx context.Context) error {
 	for _, values := range valueCounts {
 		for _, s := range b.systems {
@@ -126,8 +127,8 @@ func (b *bench) measureCPU(ctx context.Context, s *system, values int) error {
 // tripsRound counts the network round trips and Raft entries of a single job start. It reports the
 // minimum over several starts, because background work can only increase the counts.
 func (b *bench) tripsRound(ctx context.Context) error {
-	// With a longer round-trip time, the client would consider the node too slow and try another
-	// node.
+	// rtt is the simulated round-trip time. If it were longer, the client would consider the node
+	// too slow and try another node.
 	const rtt = 180 * time.Millisecond
 	for _, s := range b.systems {
 		t, before, err := b.newTarget(ctx, s, usualValues)
@@ -135,7 +136,8 @@ func (b *bench) tripsRound(ctx context.Context) error {
 			return err
 		}
 		var took [2][]float64 // milliseconds without and with the delay
-		// Raft entries added by: [0] a job start plus a status call, [1] a status call alone
+		// entries[0] holds the number of Raft entries that a job start plus a status call adds.
+		// entries[1] holds the number that a status call alone adds.
 		var entries [2][]float64
 		for i := range 10 {
 			begun := time.Now()

@@ -22,7 +22,8 @@ import (
 	"github.com/hizo/hizo/crypto/hybrid"
 )
 
-// target is what the jobs of one measurement need to know. Worker processes receive it as JSON.
+// target holds the parameters that the jobs of one measurement need to connect and log in. Worker
+// processes receive it as JSON.
 type target struct {
 	System      string
 	Addrs       []string
@@ -64,7 +65,7 @@ func (t *target) start(ctx context.Context, i int, dial dialer, lost func(error)
 	return err
 }
 
-// check returns an error unless got holds exactly the expected variables.
+// check returns an error if got differs from the expected variables.
 func (t *target) check(got map[string]string) error {
 	if len(got) != t.Values {
 		return fmt.Errorf("got %d values instead of %d", len(got), t.Values)
@@ -122,8 +123,9 @@ func (j *hizoJob) fetch(ctx context.Context, from inject.Injector) (map[string]u
 	return versions, j.check(got)
 }
 
-// startAndWatch makes the calls of `hizo run --watch`. It registers a consumer, opens one watch on
-// the secrets and one on the pipeline, and fetches again in case the pipeline changed in between.
+// startAndWatch makes the same calls as `hizo run --watch`. It registers a consumer, and opens one
+// watch on the secrets and one on the pipeline. It then fetches the values again, in case the
+// pipeline changed before its watch opened.
 func (j *hizoJob) startAndWatch(ctx context.Context, lost func(error)) error {
 	versions, err := j.fetch(ctx, j)
 	if err != nil {

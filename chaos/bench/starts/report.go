@@ -10,7 +10,7 @@ import (
 	"github.com/hizo/hizo/chaos/bench/internal/harness"
 )
 
-// Names of the figures of single starts.
+// Names of the report rows that measure a single job start.
 const (
 	rowTrips   = "round trips"
 	rowCommits = "commits"
@@ -20,7 +20,7 @@ const (
 
 func rowCPU(values int) string { return fmt.Sprintf("leader's CPU time per start, N = %d, ms", values) }
 
-// Names of the figures of each burst.
+// Names of the report rows that each burst of jobs produces.
 const (
 	rowFailed      = "failed jobs"
 	rowElections   = "elections"
@@ -30,7 +30,7 @@ const (
 	rowMemory      = "leader's peak memory, MB"
 )
 
-// cell identifies one figure of one system.
+// cell identifies one cell of the report by its system and row.
 type cell struct{ system, row string }
 
 type report struct {
@@ -81,9 +81,9 @@ func aims() (list []aim) {
 			list = append(list, aim{row, cell{hizoBefore, baseRow}, before})
 		}
 	}
-	// Vault has no per-address rate limits, so its many-address burst is the baseline for both
-	// rows. For the older Hizo build, the baseline is the single-address burst, because that build
-	// fails most jobs of the many-address burst.
+	// Vault has no per-address rate limits, so its burst from many addresses is the baseline for
+	// both rows. The older Hizo build fails most jobs in the burst from many addresses, so its
+	// baseline is the burst from a single address.
 	many, one := burst{part: "burst"}.row(rowLast), burst{part: "nat"}.row(rowLast)
 	for _, row := range []string{many, one} {
 		against(row, many, 0, 0.2, 1)
@@ -119,8 +119,8 @@ func (r *report) markdown(o *options) string {
 	return b.String()
 }
 
-// writeTable writes a subsection with a table, unless there are no rows. The first `labels` columns
-// are aligned left, and the others right.
+// writeTable writes a Markdown subsection with a table. It writes nothing if there are no rows. The
+// first `labels` columns are left-aligned, and the others are right-aligned.
 func writeTable(b *strings.Builder, intro string, labels int, header []string, rows [][]string) {
 	if len(rows) == 0 {
 		return

@@ -21,7 +21,7 @@ import (
 	"github.com/hizo/hizo/chaos/testbed"
 )
 
-// parts are the values of the flag -only. The last six are bursts.
+// parts lists the measurements that the -only flag can select. The last six are bursts of jobs.
 var parts = []string{"idle", "cpu", "trips", "run", "burst", "nat", "large", "secret-id", "kill", "watch"}
 
 type options struct {

@@ -44,7 +44,7 @@ func variable(i int) string { return fmt.Sprintf("V%02d", i) }
 // secretPath returns the path of the secret that holds the value of a variable.
 func secretPath(variable string) string { return strings.ToLower(variable) }
 
-// valueOf returns the 64 bytes that a variable must have.
+// valueOf returns the expected 64-byte value of a variable.
 func valueOf(variable string) string { return variable + strings.Repeat("v", 64-len(variable)) }
 
 // system is a running cluster. Either hizo or vault is set.

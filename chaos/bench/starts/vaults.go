@@ -14,17 +14,20 @@ import (
 	"github.com/hizo/hizo/chaos/testbed"
 )
 
-// maxVaultsRatio is how much more a call may cost with many vaults than with one.
+// maxVaultsRatio is the maximum allowed ratio of a call's cost in a cluster with many vaults to its
+// cost in a cluster with one vault.
 const maxVaultsRatio = 1.1
 
-// teamCluster is a cluster in which the team of the vault "bench" is measured.
+// teamCluster holds the job and the client of the team that owns the vault "bench" in one cluster.
+// The benchmark measures that team's calls.
 type teamCluster struct {
 	job  target
 	lead *client.Client // the team's SecurityEngineer
 }
 
-// RunVaults compares a team's job starts and secret lists in a cluster with one vault and in a
-// cluster with many. Both clusters take turns, so that a change of the machine's speed affects both.
+// RunVaults compares the cost of a team's job starts and secret listings in two clusters: one with
+// a single vault, and one with many. The measurements alternate between the clusters, so that
+// changes in the machine's speed affect both equally.
 func RunVaults(ctx context.Context, args []string) (err error) {
 	cfg := testbed.Config{Nodes: 3, HSM: "software", Loopback: true}
 	flags := harness.NewFlags("vaults", &cfg)
@@ -102,8 +105,9 @@ func (b *bench) fillTeams(ctx context.Context, c *testbed.Cluster, n int) (team 
 	return team, err
 }
 
-// compareVaults prints the median time per call in both clusters, with 8 concurrent callers, and the
-// median of the rounds' ratios. It fails if that ratio exceeds maxVaultsRatio.
+// compareVaults prints the median time per call in each cluster, with 8 concurrent callers. It also
+// prints the median of the per-round ratios between the clusters, and fails if that median exceeds
+// maxVaultsRatio.
 func compareVaults(
 	ctx context.Context, what string, clusters [2]teamCluster, rounds, calls int,
 	call func(ctx context.Context, c *teamCluster, i int) error,

@@ -20,7 +20,7 @@ type system struct {
 	pids          []int                // process IDs of the nodes, starting with the leader
 }
 
-// leaderFirst moves the process of the leader to the front.
+// leaderFirst rotates pids so that the leader's process ID comes first.
 func leaderFirst(pids []int, leader int) []int {
 	return slices.Concat(pids[leader:], pids[:leader])
 }

@@ -93,8 +93,8 @@ func Open(cfg Config) (*Bucket, error) {
 	return b, nil
 }
 
-// IsGetObject reports whether a request of the S3 client downloads an object. All its other GET
-// requests name their operation in the query.
+// IsGetObject reports whether a request made by the S3 client downloads an object. The client's
+// other GET requests all name their operation in the query string.
 func IsGetObject(r *http.Request) bool {
 	query := r.URL.Query()
 	query.Del("versionId")
@@ -107,7 +107,7 @@ func (b *Bucket) String() string {
 
 // connect creates a client with the current content of the credentials file.
 func (b *Bucket) connect() (*minio.Client, error) {
-	// called only to check that other users cannot read the file
+	// Read the file only to check that its permissions exclude other users.
 	secret, err := seal.ReadSecretFile(b.cfg.Credentials)
 	if err != nil {
 		return nil, fmt.Errorf("s3 credentials: %w", err)

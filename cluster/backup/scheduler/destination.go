@@ -9,8 +9,8 @@ import (
 	"github.com/hizo/hizo/cluster/internal/stall"
 )
 
-// guarded is a destination whose calls return when their context is done or when they make no
-// progress for stall.Timeout, even on a hung mount.
+// guarded wraps a destination so that its calls cannot block forever, even on a hung mount. A call
+// returns when its context is done, or when it has made no progress for stall.Timeout.
 type guarded struct{ backup.Destination }
 
 func (g guarded) List(ctx context.Context) ([]backup.Entry, error) {

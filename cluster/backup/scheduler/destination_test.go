@@ -12,7 +12,8 @@ import (
 	"github.com/hizo/hizo/cluster/internal/stall"
 )
 
-// mount is a destination, and also its only file. Each method calls the function with its name.
+// mount is a fake that implements both backup.Destination and backup.File. Each method calls the
+// mount function with the method's name.
 type mount func(method string)
 
 func (m mount) call(method string) error                            { m(method); return nil }
@@ -52,8 +53,9 @@ func useAll(ctx context.Context, d backup.Destination) error {
 	return d.Remove(ctx, "name")
 }
 
-// A system call on a hard NFS mount blocks until the server is back (nfs(5)). The backup fails,
-// retries start no further calls, and backups work again afterward.
+// A system call on a hard NFS mount blocks until the server is back (nfs(5)). The backup must then
+// fail, and retries must not start more calls that would block. Backups must work again once the
+// server is back.
 func TestHungDestination(t *testing.T) {
 	for _, hung := range []string{"Create", "Write", "Commit", "Open", "Read", "Close", "List", "Remove"} {
 		synctest.Test(t, func(t *testing.T) {
@@ -82,7 +84,8 @@ func TestHungDestination(t *testing.T) {
 	}
 }
 
-// One write can take hours, as long as the destination reports progress.
+// A single write may take hours without timing out, as long as the destination keeps reporting
+// progress.
 func TestSlowDestination(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		if _, err := stall.Run(t.Context(), "slow", func(ctx context.Context) (n int, err error) {

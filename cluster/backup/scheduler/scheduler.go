@@ -161,8 +161,9 @@ func (s *Scheduler) create(ctx context.Context, n *cluster.Node) (fsm.Backup, er
 		return fsm.Backup{}, &DestinationError{fmt.Errorf("store the backup: %w", err)}
 	}
 	if err := s.verify(ctx, n, name); err != nil {
-		// Remove the file that failed verification, so that the retention policy does not count it
-		// as a good backup. Shutdown waits for this, so a hung destination gets only a few seconds.
+		// Remove the file that failed verification, so that the retention policy does not treat it
+		// as a good backup. Use a short timeout, because shutdown waits for this call and the
+		// destination may hang.
 		removing, cancel := context.WithTimeout(context.WithoutCancel(ctx), removeTimeout)
 		defer cancel()
 		err = errors.Join(err, s.cfg.Destination.Remove(removing, name))
@@ -252,8 +253,9 @@ func (s *Scheduler) readHeader(ctx context.Context, name string) (backup.Header,
 // prune removes expired backups, and writes an audit record before each removal. It never removes
 // the backup that was just created, or a file whose name or header belongs to another cluster.
 //
-// prune also keeps backups from before this cluster was restored. Otherwise a copy restored for a
-// disaster recovery test, with the same cluster ID and bucket, would delete the production backups.
+// If this cluster was restored from a backup, prune also keeps the backups from before the restore.
+// A copy that is restored for a disaster recovery test has the same cluster ID and bucket as
+// production, and would otherwise delete the production backups.
 func (s *Scheduler) prune(ctx context.Context, n *cluster.Node, made string) error {
 	if s.cfg.Keep <= 0 && s.cfg.KeepFor <= 0 {
 		return nil

@@ -200,8 +200,8 @@ func TestFailedBackupIsTriedAgain(t *testing.T) {
 	t.Parallel()
 	clock := &clustertest.Clock{}
 	b := broken{commit: errors.New("bucket gone")}
-	// The scheduler counts a failure, and then reads the clock to start its backoff. The test must
-	// not advance the clock between those two steps.
+	// After a failure, the scheduler increments its failure metric, and then reads the clock to
+	// start its backoff. The test must not advance the clock between those two steps.
 	var k *fixture
 	var pausing atomic.Bool
 	now := func() time.Time {

@@ -79,8 +79,9 @@ func ChainTo(store *fsm.Store, to fsm.Checkpoint) ([]backup.Link, error) {
 	}
 	var links []backup.Link
 	changes := store.SignerChanges(first)
-	// Include the records of recoveries from quorum loss. They also change the signers: only the
-	// surviving members sign after a recovery, even before the lost members are removed.
+	// Include the audit records of recoveries from quorum loss, because a recovery also changes the
+	// signers. After a recovery, only the surviving members sign, even before the lost members are
+	// removed.
 	if r, ok := store.Recovery(); ok {
 		for _, seq := range r.Records {
 			if seq >= first {
@@ -130,8 +131,8 @@ func proveLeaf(store *fsm.Store, seq, size uint64) (backup.Leaf, error) {
 }
 
 // signaturesOf returns the signatures of checkpoint cp, each with a short hash of the signer's key.
-// It looks for signers among the members at cp and at the previous checkpoint, whose log size is
-// `before`.
+// It looks up the signers among the members at the time of cp and of the previous checkpoint.
+// `before` is the audit log size at the previous checkpoint.
 func signaturesOf(store *fsm.Store, cp fsm.Checkpoint, before uint64) []backup.Signature {
 	who := append(slices.Clone(store.SignersAt(cp.Size)), store.SignersAt(max(before, 1))...)
 	text := cp.NoteText()

@@ -153,7 +153,7 @@ func (cm *Manager) checkHeadRollback(cl fsm.Cluster, last head) error {
 	return nil
 }
 
-// checkConsistency returns an error unless a checkpoint extends the last one that this node signed.
+// checkConsistency checks that cp extends `last`, the last checkpoint that this node signed.
 func (cm *Manager) checkConsistency(last head, cp fsm.Checkpoint) error {
 	if last.Origin != cp.Origin {
 		return fmt.Errorf("%w: this node has signed checkpoints of another log before, %q",
@@ -259,9 +259,9 @@ func sameSigner(a fsm.Signer) func(fsm.Signer) bool {
 	return func(b fsm.Signer) bool { return a.ID == b.ID && bytes.Equal(a.Key, b.Key) }
 }
 
-// CollectSignatures requests and verifies checkpoint signatures from two sets of members: the
-// signers of the last checkpoint (the `before` argument) and the current signers (the `now`
-// argument). A majority of each set must sign.
+// CollectSignatures requests and verifies checkpoint signatures from two sets of members. `before`
+// holds the signers of the last checkpoint, and `now` holds the current signers. A majority of each
+// set must sign.
 //
 // If most of the previous signers have been removed, a majority of the current signers is enough.
 // To accept such a checkpoint, an offline verifier needs an updated list of trusted signers.

@@ -38,14 +38,15 @@ type Monitor struct {
 	log     *slog.Logger
 	store   *fsm.Store
 
-	// Sign signs a message with this node's identity key, and Fetch calls Read on another node.
+	// Sign signs a message with this node's identity key. Fetch gets a clock reading from another
+	// node by calling Monitor.Read on that node.
 	Sign  func(ctx context.Context, message []byte) ([]byte, error)
 	Fetch func(ctx context.Context, id string, state []byte) (fsm.ClockReading, error)
 	began time.Time // reference point for monotonic time
 
 	offset atomic.Int64 // the value that the Offset method returns, in milliseconds
-	// confirmed is the result of wallOffset at the last time that a majority of the voters agreed
-	// with this node's clock.
+	// confirmed holds the value of wallOffset from the last time that a majority of the voters
+	// agreed with this node's clock.
 	confirmed atomic.Int64
 }
 
@@ -83,9 +84,10 @@ func (mon *Monitor) stepped(now int64) bool {
 	return mon.wallOffset(now)-mon.confirmed.Load() > MaxSkew.Milliseconds()
 }
 
-// Read returns a reading of this node's clock. With a `state` argument it is ReadSigned. Without
-// one the reading is not signed, so that comparing clocks needs no HSM: such a reading never enters
-// the log, and the stream to the caller is authenticated.
+// Read returns a reading of this node's clock. If `state` is not empty, Read is equivalent to
+// ReadSigned. Otherwise the reading is unsigned, so that comparing clocks needs no HSM. That is
+// safe because an unsigned reading never enters the Raft log, and the connection to the caller is
+// authenticated.
 func (mon *Monitor) Read(ctx context.Context, state []byte) (fsm.ClockReading, error) {
 	if len(state) > 0 {
 		return mon.ReadSigned(ctx, state)
@@ -153,8 +155,9 @@ func (c Comparison) hasMajority(node string) bool {
 // Confirmed reports whether a majority agrees with the local clock.
 func (c Comparison) Confirmed() bool { return c.hasMajority(c.readings[0].Node) }
 
-// confirmedVoter returns the target for a leadership transfer: the first voter, in order of
-// response, whose clock a majority confirms. It returns "" if there is none.
+// confirmedVoter returns the first voter, in order of response, whose clock agrees with a majority
+// of the voters. That voter is the target for a leadership transfer. confirmedVoter returns "" if
+// there is no such voter.
 func (c Comparison) confirmedVoter() string {
 	for _, r := range c.readings {
 		if c.hasMajority(r.Node) {
@@ -176,8 +179,8 @@ func abs(n int64) int64 { return max(n, -n) }
 // confirmed the local clock, so that a dead voter does not delay a failover. Otherwise it returns
 // the readings that arrive within ReadTimeout. See Read for the `state` argument.
 func (mon *Monitor) Compare(ctx context.Context, state []byte) (Comparison, error) {
-	// Measure the wall clock's offset before the comparison starts, so that a clock jump during the
-	// comparison does not count as confirmed.
+	// Measure the wall clock's offset before the comparison starts. If the clock jumps during the
+	// comparison, the new offset is then not recorded as confirmed.
 	setting := mon.wallOffset(mon.cfg.Clock().UnixMilli())
 	cl, ok := mon.store.Cluster()
 	if !ok { // an uninitialized node has no peers
@@ -262,7 +265,8 @@ func (mon *Monitor) CorrectTime(ctx context.Context, cmd fsm.Command) (fsm.Resul
 	if err := mon.replica.Proposer.Drain(ctx); err != nil {
 		return fsm.Result{}, fmt.Errorf("nothing was proposed: %w", err)
 	}
-	// All other records wait meanwhile, so do not wait long for a hung HSM.
+	// Use a short timeout in case an HSM hangs, because all other records are blocked until this
+	// correction finishes.
 	proving, cancel := context.WithTimeout(ctx, 2*ReadTimeout)
 	defer cancel()
 	c, err := mon.collectProof(proving)
@@ -394,8 +398,9 @@ func (t *Task) Run(ctx context.Context) {
 			continue
 		case <-check.C:
 		}
-		// Keep accepting records if too few clocks could be read. A leader that cannot reach a
-		// majority commits nothing, and soon steps down.
+		// Stop accepting records only if the comparison succeeds and shows that the local clock is
+		// wrong. If too few clocks could be read, do nothing. A leader that cannot reach a majority
+		// commits nothing anyway, and soon steps down.
 		if c, err := t.monitor.Compare(ctx, nil); err == nil && ctx.Err() == nil && !c.Confirmed() {
 			t.proposer.CloseWith(replica.ErrClockSkew)
 			if t.Open(ctx) != nil {

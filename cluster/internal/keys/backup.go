@@ -10,9 +10,9 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// BackupKeys returns the cluster record, which contains the public key that encrypts backups. It
-// verifies the record's MAC first. The `deal` result describes the Shamir shares that key holders
-// need to decrypt a backup.
+// BackupKeys returns the cluster record, after verifying its MAC. The record contains the public
+// key that encrypts backups. The `deal` result describes the Shamir shares that key holders need to
+// decrypt a backup.
 func (km *Manager) BackupKeys() (cl fsm.Cluster, deal shares.Deal, err error) {
 	cl, ok := km.store.Cluster()
 	if !ok {

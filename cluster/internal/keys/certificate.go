@@ -27,13 +27,13 @@ import (
 const ServerName = "cluster.hizo.internal"
 
 // Certificate lifetimes. A node's certificate is renewed when it has a year left, so a cluster can
-// stay powered off for a year. Once the certificates have expired, key holders cannot connect to
-// unseal the cluster.
+// stay powered off for a year. If the cluster stays off until the certificates expire, key holders
+// can no longer connect to unseal it.
 const (
 	caValidity   = 20 * 365 * 24 * time.Hour
 	nodeValidity = 2 * 365 * 24 * time.Hour
-	// certificates are valid from this long before they are issued, in case a client's clock is
-	// behind
+	// backdate is how long before its issue time a certificate becomes valid. It allows for clients
+	// whose clocks are behind.
 	backdate = time.Hour
 )
 
@@ -207,9 +207,9 @@ func (km *Manager) IssueNodeCertificates(m fsm.Member, serving []byte) ([]byte, 
 	return SignNodeCertificates(ring, cl.CA, m, serving, km.cfg.ClientNames, km.replica.Now())
 }
 
-// SignNodeCertificates returns two PEM certificates for a member. The first is for its usual TLS
-// key (the `serving` argument, in PKIX form). The second is for its identity key, so that key
-// holders can still connect and unseal the node if the TLS key file is lost.
+// SignNodeCertificates returns two PEM certificates for a member. The first is for the member's
+// usual TLS key, which is passed as `serving` in PKIX form. The second is for the member's identity
+// key. It lets key holders connect and unseal the node even if the TLS key file is lost.
 func SignNodeCertificates(
 	ring *keyring.Keyring, ca []byte, m fsm.Member, serving []byte, names []string, now time.Time,
 ) (list []byte, _ error) {
@@ -251,8 +251,8 @@ func IsClientName(s string) bool {
 	return net.ParseIP(s) != nil || isDNSName(host) && !slices.Contains(strings.Split(host, "."), "")
 }
 
-// CertificateHasNames reports whether a member's certificate contains exactly the node's own names
-// and the given ones.
+// CertificateHasNames reports whether a member's certificate contains exactly the expected names:
+// the node's own names (see nodeNames) plus `names`.
 func CertificateHasNames(m fsm.Member, names []string) bool {
 	cert, err := ParseCertificate(m.ClientCert)
 	want := nodeTemplate(m, names, time.Time{})
@@ -277,8 +277,9 @@ func isDNSName(s string) bool {
 	})
 }
 
-// needsCertificate reports whether a member's certificate is missing, is past half of its lifetime,
-// or is older than a pending request to rotate the certificates.
+// needsCertificate reports whether a member needs a new certificate. It does if its certificate is
+// missing, is past half of its lifetime, or was issued before a pending request to rotate the
+// certificates.
 func (km *Manager) needsCertificate(m fsm.Member, now time.Time) bool {
 	cert, err := ParseCertificate(m.ClientCert)
 	if err != nil {

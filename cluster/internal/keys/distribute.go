@@ -57,8 +57,8 @@ func (km *Manager) sendRootKey(ctx context.Context, m fsm.Member, cl fsm.Cluster
 	if err != nil {
 		return err
 	}
-	// Check again. Since the checks above, the member may have been quarantined or removed, or the
-	// cluster may have been sealed.
+	// Repeat the checks above. In the meantime, the member may have been quarantined or removed, or
+	// the cluster may have been sealed.
 	if now, ok := km.store.Member(m.ID); !ok || !replica.IsTrusted(now) || !bytes.Equal(now.Key, m.Key) {
 		return fmt.Errorf("%s is not an approved member any more: %w", m.ID, replica.ErrNotAllowed)
 	} else if err := km.VerifyMember(now); err != nil {

@@ -13,13 +13,13 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// knownMembers lists the members to which this node, while sealed, may send its share of the root
-// key. A sealed node cannot verify the MACs of member records. The list is therefore saved while
+// knownMembers lists the members to which this node may send its share of the root key while it is
+// sealed. A sealed node cannot verify the MACs of member records. The list is therefore saved while
 // the node is unsealed, in a file that the seal device encrypts and authenticates.
 //
-// When the leader sends a sealed node a share from a new set of Shamir shares, it includes its own
-// member list. The node trusts that list only for that set. This is safe because the leader
-// generated the set and already knows every share in it.
+// When the leader distributes a new set of Shamir shares, it sends its own member list along with
+// each share. A sealed node uses the leader's list only to decide who may receive that share. This
+// is safe because the leader generated the set and already knows every share in it.
 type knownMembers struct {
 	mu   sync.Mutex // guards file
 	file replica.SealedFile[knownFile]
@@ -28,8 +28,8 @@ type knownMembers struct {
 type knownFile struct {
 	Cluster []byte
 	Members []knownMember // members verified when this node was last unsealed
-	// member lists that the leader sent while this node was sealed, by the number of the share set
-	// (deal)
+	// Deals holds the member lists that the leader sent while this node was sealed. The key is the
+	// number of the deal (set of Shamir shares) that the list came with.
 	Deals map[uint64][]knownMember
 }
 
@@ -46,8 +46,8 @@ func (k knownMember) equal(o knownMember) bool {
 var errUnverifiedMember = fmt.Errorf("this node is sealed, and did not verify that member while it was unsealed: %w",
 	replica.ErrNotAllowed)
 
-// checkAllowed returns an error unless this sealed node is allowed to send its Shamir share to
-// member m. The `deal` argument identifies the set of shares.
+// checkAllowed returns nil if this sealed node may send its Shamir share to member m, and an error
+// otherwise. The `deal` argument identifies the set of shares.
 func (k *knownMembers) checkAllowed(ctx context.Context, cluster [16]byte, deal uint64, m fsm.Member) error {
 	k.mu.Lock()
 	defer k.mu.Unlock()

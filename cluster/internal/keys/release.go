@@ -46,8 +46,8 @@ func (km *Manager) ReleaseShare(ctx context.Context, to fsm.Member, number uint6
 		return nil, err
 	}
 	defer share.Wipe()
-	// The request of an untrusted member goes straight to the commit below, which denies and audits
-	// it.
+	// Run the local checks only for a trusted member. For an untrusted member, the commit below
+	// denies the request and audits the denial.
 	if replica.IsTrusted(to) {
 		if err := km.authorizeRelease(ctx, to, number); err != nil {
 			return nil, err

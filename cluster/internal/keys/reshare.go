@@ -31,7 +31,8 @@ import (
 const (
 	proofTimeout      = 10 * time.Second // time for the members to prove that they can read their shares
 	maxReshareBackoff = 30 * time.Second // maximum wait after a failed reshare; the backoff starts at one second
-	// number of voters needed before the root key is first split into shares for the nodes
+	// MinVoters is the number of voters that a cluster needs before the root key is first split
+	// into Shamir shares for the nodes.
 	MinVoters = 3
 
 	shareCheckInterval    = 2 * time.Second // how often the leader checks that members still have their shares
@@ -64,9 +65,10 @@ type ResharePlan struct {
 	RotateRoot bool     // whether the root key must be rotated as well
 }
 
-// PlanReshare compares the current deal with the voters. The threshold is n/2+1, like Raft's
-// quorum. So there are enough shares whenever Raft has a quorum, and a minority of nodes cannot
-// recover the root key.
+// PlanReshare compares the current deal (set of Shamir shares) with the current voters, and returns
+// the deal that the voters should hold. For n voters, the threshold is n/2+1, like Raft's quorum.
+// So there are enough shares whenever Raft has a quorum, and a minority of the nodes cannot recover
+// the root key.
 func (km *Manager) PlanReshare(cl fsm.Cluster, members []fsm.Member) (p ResharePlan) {
 	voters := km.replica.Voters()
 	for _, m := range members {
@@ -203,8 +205,8 @@ func (d *dealer) findMissingShares(ctx context.Context, cl fsm.Cluster, ids []st
 			return err == nil && !slices.Contains(held, cl.Deal)
 		}
 		status, err := d.peers.Client(id).Status(ctx, &peerpb.StatusRequest{Deals: true})
-		// A member that has not yet applied the commit of these shares does not count as missing
-		// its share.
+		// Report the share as missing only if the member has already applied the log entry that
+		// committed this set of shares.
 		return err == nil && status.Applied >= deal.Changed && !slices.Contains(status.Deals, cl.Deal)
 	})
 	var lacking []string
@@ -289,8 +291,8 @@ func wrapRoot(
 	return keyring.WrapForNodes(nodeSecret, root, keyring.Context{Cluster: cluster, Generation: generation, Deal: deal})
 }
 
-// distributeShares sends each member its Shamir share. It returns the members that proved they can
-// read their share, in the same order as the ids argument.
+// distributeShares sends each member in ids its Shamir share. It returns the members that proved
+// that they can read their share, in the order of ids.
 func (d *dealer) distributeShares(
 	ctx context.Context, cl fsm.Cluster, number uint64, deal shares.Deal, ids []string, list []shares.Share,
 ) (provers []string, why error) {
@@ -367,8 +369,9 @@ func dealInfo(cluster [16]byte, number uint64, node string) []byte {
 }
 
 // retireOldDeals tells the members, through the Raft log, to destroy their old Shamir shares. It
-// first waits until every member that confirmed a new share has applied the commit of the new
-// shares. Otherwise a restarting member could need old shares that no longer exist.
+// first waits until every member that confirmed its new share has also applied the log entry that
+// committed the new shares. Otherwise a member that restarts could still need the old shares after
+// they are gone.
 func (d *dealer) retireOldDeals(ctx context.Context, cl fsm.Cluster) error {
 	deal, ok := d.store.Deal(cl.Deal)
 	if !ok {

@@ -25,7 +25,8 @@ func (km *Manager) HeldShares(ctx context.Context) ([]uint64, error) {
 	return slices.DeleteFunc(numbers, func(number uint64) bool {
 		stored, ok := km.store.Deal(number)
 		if !ok {
-			// this node has not applied the record of this share set yet, or the record was deleted
+			// The deal is not in the state. Either this node has not applied its record yet, or the
+			// record was deleted.
 			return false
 		}
 		deal, err := parseDeal(stored)
@@ -76,7 +77,7 @@ func (km *Manager) StoreShare(ctx context.Context, from fsm.Member, req *peerpb.
 		return nil, fmt.Errorf("share %d belongs to another member: %w", share.Index, replica.ErrNotAllowed)
 	}
 	// Save the list of members that may request the share. This node needs the list after a
-	// restart, so it must be on disk before the node confirms that it holds the share.
+	// restart, so the list must be on disk before the node confirms that it holds the share.
 	err = km.saveVerifiedMembers(ctx)
 	if errors.Is(err, replica.ErrSealed) {
 		err = km.known.storeDealerList(ctx, cl, req.Deal, known)
@@ -146,7 +147,8 @@ func (km *Manager) RetireShares() {
 
 // sweepShares destroys HSM keys that are left over from deleted share files. It runs once per
 // reshare, after all earlier shares have been retired. It does nothing if this node cannot read its
-// current share, because the disk with the share files may just not be mounted.
+// current share. In that case the disk with the share files may merely be unmounted, and the keys
+// may still be needed.
 func (km *Manager) sweepShares(cl fsm.Cluster) {
 	if cl.Deal == 0 || cl.PendingDeal != 0 || cl.RetiredBelow != cl.Deal || km.Shares.swept == cl.Deal {
 		return

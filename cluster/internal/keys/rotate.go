@@ -96,8 +96,8 @@ func NextKeyRotation(k fsm.KeyRotation, after time.Time) (int64, error) {
 	return next.UnixMilli(), nil
 }
 
-// CheckRotatable returns an error if the named key cannot be rotated now. The state machine repeats
-// this check when it applies the rotation.
+// CheckRotatable returns an error if the key named by subject cannot be rotated now. The state
+// machine repeats this check when it applies the rotation.
 func (km *Manager) CheckRotatable(subject string) error {
 	cl, ok := km.store.Cluster()
 	if !ok {
@@ -187,8 +187,8 @@ func rotationAudit(subject, detail string) fsm.Audit {
 	return fsm.Audit{Action: "keys.rotate", Resource: subject, Decision: fsm.Allowed, Detail: detail}
 }
 
-// rotateVaultKey adds a generation to a vault's key, unless one was added since the rotation became
-// due.
+// rotateVaultKey adds a new generation of a vault's key. It does nothing if a generation was
+// already added after the rotation became due.
 func (r *rotator) rotateVaultKey(ctx context.Context, v fsm.Vault, due int64) error {
 	if newest, ok := r.store.Key(keyring.Vault(v.Name), v.Generation); ok && newest.Created >= due {
 		return nil

@@ -15,9 +15,9 @@ import (
 
 // rootRotation is a new root key that has not been committed yet.
 //
-// Issuing new Shamir shares is not always enough, because the old shares can still recover the root
-// key from an old log or backup. The root key itself is therefore rotated when a member that holds
-// a share is removed, and when the share threshold increases.
+// Issuing new Shamir shares of the same root key is not always enough, because the old shares could
+// still recover that key from an old log or backup. The root key itself is therefore rotated when a
+// member that holds a share is removed, and when the share threshold increases.
 type rootRotation struct {
 	root       keyring.Root
 	generation uint32
@@ -54,8 +54,9 @@ func (km *Manager) rootRotationDue(cl fsm.Cluster, members []fsm.Member, thresho
 	}
 	for _, id := range deal.Members {
 		i := slices.IndexFunc(members, func(m fsm.Member) bool { return m.ID == id })
-		// The share of a removed member always forces a rotation. The share of a demoted member
-		// forces one only if no new shares will replace it (threshold 0).
+		// If a member that holds a share was removed, the root key must be rotated. If the member
+		// was only demoted, a rotation is needed only if no new shares will be issued (threshold
+		// 0).
 		if i < 0 || threshold == 0 && members[i].NonVoter {
 			return true
 		}
@@ -99,8 +100,8 @@ func (d *dealer) commitRoot(
 	if err != nil {
 		return err
 	}
-	// the new root key will be encrypted to a public key from the cluster record, so that record
-	// must be authentic
+	// Verify the cluster record first, because the new root key will be encrypted to a public key
+	// from that record.
 	if err := verifyCluster(ring, cl); err != nil {
 		return err
 	}

@@ -49,8 +49,9 @@ type ServingKeys struct {
 	cert       *tls.Certificate
 }
 
-// OpenServingKeys loads the node's TLS keys. If they cannot be loaded, it generates a new key in
-// memory only. This keeps a node that was started with the wrong HSM from overwriting its key file.
+// OpenServingKeys loads the node's TLS keys. If the file is missing or the seal cannot decrypt it,
+// OpenServingKeys generates a new key, but does not save it. A node that was started with the wrong
+// HSM therefore does not overwrite its key file.
 func OpenServingKeys(ctx context.Context, cfg replica.Config) (*ServingKeys, error) {
 	s := &ServingKeys{seal: cfg.Seal, path: filepath.Join(cfg.DataDir, servingName)}
 	b, err := seal.ReadFile(ctx, s.seal, s.path, servingName)
@@ -165,8 +166,9 @@ func (km *Manager) RunServingKeyLoop() {
 			return nil
 		}
 		now := km.replica.Now()
-		// For a day after a renewal, use cluster time instead of the local clock. If the local
-		// clock is far ahead, each new certificate would look old and be renewed again at once.
+		// For a day after a renewal, check the certificate's age against cluster time instead of
+		// the local clock. If the local clock were far ahead, each new certificate would look old
+		// and be renewed again immediately.
 		if time.Since(renewed) < 24*time.Hour {
 			now = time.UnixMilli(km.store.Time())
 		}
@@ -196,8 +198,8 @@ func (km *Manager) ServingKey() [32]byte {
 }
 
 // ClientCertificate returns the TLS certificate that this node presents to clients. If the node has
-// several, it picks the first one whose private key it holds. ClientCertificate does not call the
-// HSM.
+// several certificates, it picks the first one whose private key it holds. ClientCertificate does
+// not call the HSM.
 //
 // Until the CA has issued a certificate, the result is self-signed. Clients then check it against
 // the key fingerprint in the bootstrap file.

@@ -54,9 +54,8 @@ const shareFileFormat = 1
 
 var errShareFile = errors.New("this node's share file is damaged; the next share set replaces it")
 
-// openShareFiles opens the share directory and removes temporary files. It does not destroy HSM
-// keys that lack a share file, because the directory may be empty only because its disk is not
-// mounted.
+// openShareFiles opens the share directory and removes temporary files. It keeps HSM keys that have
+// no share file, because the files may be missing only because their disk is not mounted.
 func openShareFiles(dir string, s seal.Seal, node string) (*ShareFiles, error) {
 	f := &ShareFiles{dir: dir, seal: s, node: node, probes: make(map[uint64]shareProbe)}
 	left, err := filepath.Glob(filepath.Join(dir, "*.tmp*"))

@@ -18,7 +18,8 @@ import (
 const (
 	MethodQuorum     = "quorum"
 	MethodKeyHolders = "key-holders"
-	// the node received the root key from a node that key holders had unsealed
+	// MethodRootTransfer means that the node received the root key from another node, which key
+	// holders had unsealed.
 	MethodRootTransfer = "root-transfer"
 )
 
@@ -96,7 +97,7 @@ func (km *Manager) CanUnseal() bool {
 }
 
 // waitToRetryUnseal waits before the next unseal attempt. It returns true when the pause has
-// elapsed. It returns false early if the current unsealInputs differ from the `was` argument.
+// elapsed. It returns false early if the current unsealInputs change from the value `was`.
 func (km *Manager) waitToRetryUnseal(pause time.Duration, was unsealInputs) bool {
 	timer := time.NewTimer(pause)
 	defer timer.Stop()
@@ -171,9 +172,9 @@ func WipeShares(list []shares.Share) {
 	}
 }
 
-// collectShares requests Shamir shares from other members, and verifies them, until it has the
-// needed number. Each share that a member sends adds an audit record. So collectShares starts with
-// the minimum number of members, and asks one more member after each failure.
+// collectShares requests and verifies Shamir shares from other members until it has `need` of them.
+// Each share that a member sends adds an audit record. To keep those records few, collectShares
+// first asks only as many members as necessary, and asks one more member after each failure.
 func (km *Manager) collectShares(
 	ctx context.Context, stored fsm.Deal, deal shares.Deal, need int,
 ) ([]shares.Share, error) {

@@ -136,9 +136,10 @@ func (s *JoinServer) auditRejections(
 	return replica.ResultError(result)
 }
 
-// RunSummaryLoop periodically commits an audit record that counts two things: the rejected join
-// attempts that were not audited individually, and the connections that the transport closed
-// because of its limits. If the commit fails, the counts are added to the next summary.
+// RunSummaryLoop periodically commits a summary audit record. The record holds the number of
+// rejected join attempts that were not audited individually, and the number of connections that the
+// transport closed because of its limits. If the commit fails, these numbers are added to the next
+// summary.
 func (s *JoinServer) RunSummaryLoop(ctx context.Context) {
 	tick := time.NewTicker(joinSummaryInterval)
 	defer tick.Stop()
@@ -221,8 +222,8 @@ func (mm *Manager) admit(ctx context.Context, key [32]byte, req *peerpb.JoinRequ
 			return reject("this node was a voter and its data directory is gone: hizo cluster remove " + req.Node +
 				" before it joins again")
 		}
-		// The node is retrying: the first response was lost, or the leader could not reach the node
-		// at the address it gave.
+		// The node is already a member, so this request is a retry. Either the first response was
+		// lost, or the leader could not reach the node at the address that the node gave.
 		announcement := &peerpb.AnnounceRequest{PeerAddr: req.PeerAddr, ClientAddr: req.ClientAddr, Level: req.Level}
 		if err := mm.HandleAnnouncement(ctx, m, announcement); err != nil {
 			return nil, err

@@ -11,9 +11,9 @@ import (
 )
 
 // RunAnnounceLoop sends this node's addresses and feature level to the leader whenever they differ
-// from the replicated state. It also keeps connections to the other members open, so that a
-// change of leader needs no TLS handshakes or HSMs. If this node has been removed from the
-// cluster, the loop seals it.
+// from the replicated state. It also keeps connections to the other members open, so that a change
+// of leader requires no TLS handshakes, which would need the HSMs. If this node has been removed
+// from the cluster, the loop seals the node.
 func (mm *Manager) RunAnnounceLoop() {
 	lastLogged := false
 	for range replica.Every(mm.replica.Ctx, time.Second) {
@@ -66,8 +66,8 @@ func (mm *Manager) HandleAnnouncement(ctx context.Context, m fsm.Member, a *peer
 	if len(a.PeerAddr) > 255 || len(a.ClientAddr) > 255 || a.PeerAddr == "" {
 		return fmt.Errorf("address: %w", replica.ErrNotAllowed)
 	}
-	// The announced address needs no verification. A member that lies about it only makes itself
-	// unreachable.
+	// The announced address needs no verification. A member that announces a false address only
+	// makes itself unreachable.
 	if m.PeerAddr != a.PeerAddr && m.ID != mm.cfg.ID {
 		mm.overrideAddr(m.ID, a.PeerAddr, "says so")
 	}

@@ -18,8 +18,8 @@ func peersOf(members []fsm.Member, votes func(fsm.Member) bool) []replica.Peer {
 	return peers
 }
 
-// UsesSeeds reports whether this node still uses the member list that it received when it joined,
-// because its replicated state is older than that list.
+// UsesSeeds reports whether this node still uses its seed list, the member list that it received
+// when it joined. The node uses that list as long as its replicated state is older than the list.
 func (mm *Manager) UsesSeeds() bool {
 	seeds := mm.seeds.Load()
 	return seeds != nil && mm.store.Position().Index < seeds.Index
@@ -44,8 +44,8 @@ func (mm *Manager) RefreshDirectory() {
 	}
 }
 
-// mayVote reports whether a member is meant to be a voter, or is still a voter in Raft's
-// configuration. A demoted member remains a voter until the remaining voters have received new
+// mayVote reports whether a member is configured as a voter, or is still a voter in Raft's
+// configuration. A demoted member stays a Raft voter until the other voters have received new
 // Shamir shares.
 func (mm *Manager) mayVote(m fsm.Member) bool {
 	return !m.NonVoter || mm.replica.Raft != nil && slices.Contains(mm.replica.Voters(), m.ID)

@@ -33,7 +33,8 @@ const (
 	healthInterval = 250 * time.Millisecond
 	healthTimeout  = time.Second
 	// maxPollGap is the longest expected gap between two polls. A longer gap means that the
-	// leader's own process was suspended, so failed calls do not show that the members are down.
+	// leader's own process was suspended. Polls that fail then are not evidence that the members
+	// are down.
 	maxPollGap = 5 * time.Second
 )
 
@@ -115,8 +116,8 @@ func (h *HealthTracker) Reachable(id string) bool {
 	return ok && s.unreachableSince.IsZero()
 }
 
-// StableFor reports whether a member has been caught up for the given duration, and for at least
-// two polls. This keeps a flapping member from becoming a voter.
+// StableFor reports whether a member has been continuously caught up for the duration d, and for at
+// least two polls. Promotion requires this, so that a flapping member does not become a voter.
 func (h *HealthTracker) StableFor(id string, d time.Duration, now time.Time) bool {
 	s, ok := h.Get(id)
 	return ok && s.rounds >= 2 && now.Sub(s.stableSince) >= d

@@ -65,9 +65,9 @@ func (mm *Manager) Join(ctx context.Context, text string) error {
 	if err != nil {
 		return err
 	}
-	// Skip the join request if this node was already admitted and is receiving log entries. An
-	// admitted node with an empty log repeats the request, because it may have given a wrong
-	// address or may have been removed since.
+	// Send the join request if this node has not been admitted yet, or if its Raft log is still
+	// empty. An admitted node with an empty log repeats the request, because it may have given a
+	// wrong address or may have been removed since.
 	if mm.seeds.Load() == nil || mm.replica.Raft.LastIndex() == 0 {
 		// check that the seal device works before using up the single-use join token
 		if err := replica.ProbeSeal(ctx, mm.cfg.Seal); err != nil {
@@ -88,8 +88,8 @@ func (mm *Manager) Join(ctx context.Context, text string) error {
 		select {
 		case <-changed:
 		case <-look.C:
-			// Give up only if no leader has contacted this node. Once a leader has, keep waiting,
-			// because receiving the replicated state can take a long time.
+			// Give up only if no leader has contacted this node yet. After a leader has made
+			// contact, keep waiting, because receiving the replicated state can take a long time.
 			if mm.replica.Raft.LastIndex() == 0 && mm.replica.Leader().ID == "" {
 				return mm.unreachableError()
 			}

@@ -7,9 +7,9 @@ import (
 // maxLagSamples is how many samples a Lag keeps.
 const maxLagSamples = 64
 
-// Lag measures replication lag as a duration: how long ago the leader applied the first entry that
-// the node still lacks. A count of missing entries would be misleading, because it depends on the
-// write rate.
+// Lag measures a node's replication lag as a duration: the time since the leader applied the first
+// entry that the node still lacks. The number of missing entries would be a misleading measure,
+// because it depends on the write rate.
 type Lag struct {
 	waiting []lagSample // samples whose index the node has not applied yet, oldest first
 }

@@ -34,7 +34,8 @@ type Manager struct {
 	offeredKeys sync.Map
 
 	observations sync.Map // member ID to the Observation of the last health poll, if that succeeded
-	// member list that this node received when it joined; nil if it has not joined
+	// seeds is the member list that this node received when it joined. It is nil if the node has
+	// not joined.
 	seeds atomic.Pointer[seedFile]
 
 	refreshing sync.Mutex // serializes RefreshDirectory

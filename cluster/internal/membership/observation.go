@@ -9,12 +9,14 @@ import (
 // Observation is what the leader learned about a member's health from its last poll.
 type Observation struct {
 	Report *peerpb.Report // the member's own report; nil if there is none. It must not be modified.
-	// ClockOffset is how far the member's clock is at least ahead of the leader's clock; negative if
-	// it is behind. A slow response can only bring it closer to zero.
+	// ClockOffset is a conservative estimate of how far the member's clock is ahead of the
+	// leader's. It is negative if the member's clock is behind. The true offset is at least this
+	// large in magnitude, because a slow response can only move the estimate toward zero.
 	ClockOffset time.Duration
 }
 
-// observe stores a report that a member made between the given times of this node's clock.
+// observe stores a member's health report. `sent` and `received` are the local times at which the
+// poll was sent and its response arrived.
 func (mm *Manager) observe(id string, report *peerpb.Report, sent, received time.Time) {
 	o := Observation{Report: report}
 	if at := time.UnixMilli(report.GetTime()); report != nil {

@@ -152,9 +152,9 @@ func (mm *Manager) reconcileServers(ctx context.Context, t *replica.Term) error 
 	return nil
 }
 
-// cleanUp removes a member that has been unreachable for too long. It first commits an audit record
-// with the reason. Both commits fail if the membership settings or any voter's record changed in
-// the meantime, because the removal may no longer be safe.
+// cleanUp removes a member that has been unreachable for too long. It commits an audit record with
+// the reason, and then commits the removal. Either commit fails if the membership settings or any
+// voter's record changed in the meantime, because the removal may then no longer be safe.
 func (mm *Manager) cleanUp(ctx context.Context, t *replica.Term, id string, e *VoterPlanner) error {
 	unreachable := mm.Health.UnreachableFor(id, time.Now()).Round(time.Second)
 	reads := []fsm.Read{{Object: fsm.ObjMembership, Index: e.Settings.Changed}}

@@ -50,21 +50,23 @@ type LeadershipTransfer struct {
 const (
 	statusTimeout = 500 * time.Millisecond // timeout for fetching the candidates' status
 	proofTimeout  = 2 * time.Second        // how long the next leader's seal device may take to sign
-	// number of log entries by which the next leader may lag when the leadership transfer starts
+	// catchUpSlack is the number of log entries by which the next leader may lag when the
+	// leadership transfer starts.
 	catchUpSlack   = 64
 	catchUpTimeout = 5 * time.Second // how long an explicitly chosen next leader has to catch up
-	// how long to wait for the last proposed entry to commit; client requests are blocked meanwhile
+	// drainTimeout is how long to wait for the last proposed entry to commit. Client requests are
+	// blocked during that wait.
 	drainTimeout     = time.Second
 	newLeaderTimeout = 2 * time.Second // timeout for learning who the new leader is
 	raftReadyTimeout = 3 * time.Second // timeout for Raft to accept entries again after a failed transfer
 )
 
-// ReasonClockSkew is the reason for a leadership transfer away from a leader whose clock is wrong.
-// In such a transfer even a sealed node may become leader, because no node can unseal while the
-// current leader rejects all records.
+// ReasonClockSkew is the reason given for transferring leadership away from a leader whose clock is
+// wrong. In this case even a sealed node may become the leader. The current leader rejects all
+// records, so no node could unseal until leadership moves.
 const ReasonClockSkew = "clock skew"
 
-// TryTransfer is a best-effort Transfer. It does nothing unless this node leads and there is
+// TryTransfer is a best-effort Transfer. It acts only if this node is the leader and there is
 // another voter.
 func (lt *LeadershipTransfer) TryTransfer(ctx context.Context, why, to string) {
 	if lt.replica.IsLeader() && len(lt.replica.Voters()) > 1 {
@@ -104,8 +106,9 @@ func (lt *LeadershipTransfer) Transfer(ctx context.Context, why, to string) (err
 	return err
 }
 
-// proveSeal returns an error unless a member's seal device signs a clock reading now. The member's
-// own health report is not enough, because it is a few seconds old when a shared outage begins.
+// proveSeal checks that a member's seal device works right now, by having it sign a clock reading.
+// The member's own health report is not enough. The report is a few seconds old, so it misses an
+// outage of all seal devices that has just begun.
 func (lt *LeadershipTransfer) proveSeal(ctx context.Context, id string) error {
 	ctx, cancel := context.WithTimeout(ctx, proofTimeout)
 	defer cancel()
@@ -233,7 +236,7 @@ func (lt *LeadershipTransfer) waitUntilEligible(ctx context.Context, id string, 
 
 // drainAndTransfer waits for the proposed entries to commit, and then transfers leadership. Once
 // Raft has started the transfer, canceling ctx has no effect, because proposals must stay paused
-// until the transfer ends. Raft gives up after two election timeouts.
+// until the transfer ends. Raft aborts the transfer after two election timeouts.
 func (lt *LeadershipTransfer) drainAndTransfer(ctx context.Context, to string) error {
 	defer lt.replica.Proposer.Resume()
 	draining, cancel := context.WithTimeout(ctx, drainTimeout)

@@ -47,7 +47,8 @@ type VoterPlanner struct {
 	deal     fsm.Deal // current set of Shamir shares; zero if there is none
 	Settled  bool     // true if the Shamir shares match the current voters and are not being replaced
 	Settings fsm.Membership
-	// how long a member must stay caught up before promotion, unless Settings overrides it
+	// defaultWait is how long a member must stay caught up before it is promoted. Settings can
+	// override it.
 	defaultWait time.Duration
 	Health      *HealthTracker
 	Now         time.Time
@@ -100,9 +101,9 @@ func (p *VoterPlanner) NextChange() VoterChange {
 		if p.Servers[m.ID] != raft.Voter || !m.NonVoter {
 			continue
 		}
-		// Demote a voter only after it no longer holds a Shamir share of the root key. If
-		// non-voters held shares, a quorum of voters might not have enough shares to unseal the
-		// cluster.
+		// Demote a voter only after a reshare has removed it from the holders of the root key's
+		// Shamir shares. If non-voters held shares, a quorum of voters might not have enough shares
+		// to unseal the cluster.
 		if rest := replica.Without(voters, m.ID); slices.Contains(p.deal.Members, m.ID) || !p.Settled ||
 			len(rest) == 0 || !p.enoughReachable(rest, replica.Quorum(len(rest))) {
 			continue
@@ -160,7 +161,8 @@ func (p *VoterPlanner) nextCleanUp(voters []string) VoterChange {
 	return VoterChange{}
 }
 
-// QuorumError rejects a change of the voters because too few reachable voters would remain.
+// QuorumError means that a demotion or removal was rejected because too few reachable voters would
+// remain.
 type QuorumError struct {
 	Unreachable       []string // remaining voters that are unreachable
 	Leaving           []string // reachable voters that are about to be demoted or removed
@@ -203,8 +205,8 @@ func (mm *Manager) CheckQuorumWithout(ctx context.Context, id string, removed bo
 	rest := replica.Without(voters, id)
 	asked := rest
 	if slices.ContainsFunc(rest, func(other string) bool { return leaving(mm.store.Member(other)) }) {
-		// Another voter is leaving too, so also probe the member that is being checked. That probe
-		// is normally skipped, because it is slow if the member is dead.
+		// Another voter is being demoted or removed too, so probe all voters, including member id.
+		// That member is normally not probed, because probing a dead member is slow.
 		asked = voters
 	}
 	e := &QuorumError{Needed: max(1, replica.Quorum(len(rest)))}

@@ -222,7 +222,8 @@ func TestCleanUpKeepsAQuorum(t *testing.T) {
 	}
 }
 
-// Clean-up counts only the time during which the leader has polled a member without a response.
+// The automatic removal of dead members treats a member as unreachable only for the time during
+// which the leader polled it and got no response.
 func TestHealthTracker(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		down, stall := false, time.Duration(0)

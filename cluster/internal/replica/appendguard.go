@@ -32,7 +32,7 @@ const maxAppendBytes = 256 << 10
 // sender.
 type AppendGuard struct {
 	RaftTransport
-	// returns the position of the latest local snapshot; see appendguard_snapshot.go
+	// snapshot returns the position of the latest local snapshot. See appendguard_snapshot.go.
 	snapshot func() (index, term uint64)
 	received chan raft.RPC
 	closing  sync.Once

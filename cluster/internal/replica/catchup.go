@@ -20,8 +20,8 @@ import (
 // log after each snapshot, even if a member still needs those entries. A member that is slow to
 // install a snapshot would then be sent one snapshot after another (hashicorp/raft#452).
 //
-// Followers retain the entries too, because any follower may become leader. Entries are not
-// retained for a member merely because it is down. CatchUp keeps its state in memory only, so a
+// Followers retain the entries too, because any follower may become leader. A member that is simply
+// down does not cause entries to be retained. CatchUp keeps its state in memory only, so a
 // restarted node polls the members before it deletes entries.
 type CatchUp struct {
 	*Replica
@@ -110,8 +110,8 @@ type retainedLog struct {
 // member still needs. A later compaction deletes the kept entries.
 func (l retainedLog) DeleteRange(from, to uint64) error {
 	c := l.catchUp
-	// Keep no entries if disk space is low. Also keep none if the range extends past the snapshot,
-	// because Raft is then removing conflicting entries rather than compacting.
+	// Delete the whole range if it extends past the snapshot, because Raft is then removing
+	// conflicting entries rather than compacting. Also delete the whole range if disk space is low.
 	if at, _ := l.snapshot(); to > at || c.Disk.Status().Low {
 		return l.Store.DeleteRange(from, to)
 	}
@@ -172,8 +172,8 @@ func (c *CatchUp) CaughtUp() bool {
 	defer cancel()
 	applied, err := c.FetchApplied(ctx, leader)
 	if err != nil {
-		// If the leader does not accept this member's RPCs yet, the lag is unknown. Treat that case
-		// as caught up.
+		// The leader may not accept this member's RPCs yet. The lag is then unknown, so treat the
+		// node as caught up.
 		return errors.Is(FromStatusError(err), ErrNotAllowed)
 	}
 	return c.Store.WaitApplied(ctx, applied-min(applied, slack)) == nil

@@ -59,15 +59,16 @@ type Config struct {
 	// Level overrides the highest feature level that this node supports, for upgrade tests. 0 means
 	// fsm.HighestLevel.
 	Level uint32
-	// Stabilize is how long a member must stay caught up before it is promoted to voter; default 5
-	// s. The wait is skipped while there are fewer than three voters. If the cluster has membership
-	// settings (fsm.Membership), their value always applies instead.
+	// Stabilize is how long a member must stay caught up before it is promoted to voter. The
+	// default is 5 s. The wait is skipped while there are fewer than three voters. If the cluster
+	// has stored membership settings (fsm.Membership), the duration in those settings always
+	// applies instead.
 	Stabilize time.Duration
 
-	// PreferredLeader makes any other leader transfer leadership to this node.
+	// PreferredLeader marks this node as a preferred leader. Other nodes transfer leadership to it.
 	PreferredLeader bool
-	// ReturnAfter is how long a node with PreferredLeader set must be healthy before this node
-	// transfers leadership to it; default 1 minute.
+	// ReturnAfter is how long a preferred leader must be healthy before this node, as the leader,
+	// transfers leadership to it. The default is 1 minute.
 	ReturnAfter time.Duration
 
 	// CheckpointEvery is how often the leader creates a signed checkpoint of the audit log while
@@ -132,7 +133,8 @@ func (cfg *Config) Halt(err error) { cfg.Exit(1, err) }
 // Gossip spreads the members' addresses. An address learned through gossip is not trusted until the
 // member has authenticated at that address.
 type Gossip interface {
-	// sets the gossip keys; the first key is used to encrypt, and every key is tried to decrypt
+	// SetKeys sets the gossip keys. The first key is used for encryption, and all keys are tried
+	// for decryption.
 	SetKeys(keys [][]byte) error
 	Join(peerAddrs []string) error
 	PeerAddrs() map[string]string // self-reported addresses of live members, by ID

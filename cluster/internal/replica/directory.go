@@ -76,8 +76,8 @@ func (d *Directory) ByKey(key [32]byte) (Peer, bool) {
 // IDs returns the members' IDs, sorted.
 func (d *Directory) IDs() []string { return slices.Sorted(maps.Keys(d.current.Load().byID)) }
 
-// Set replaces the members. It returns the IDs of those that were removed, changed their key, or
-// lost a permission.
+// Set replaces the list of members. It returns the IDs of the members that were removed, changed
+// their key, or lost a permission.
 func (d *Directory) Set(peers []Peer) (gone []string) {
 	next := &directory{byID: make(map[string]Peer, len(peers)), byKey: make(map[[32]byte]Peer, len(peers))}
 	for _, p := range peers {

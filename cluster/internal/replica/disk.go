@@ -35,8 +35,9 @@ import (
 // the reserve is used up between two measurements.
 const DiskCheckInterval = 250 * time.Millisecond
 
-// DefaultReserve is a server's default for Config.DiskReserve. On a small file system the reserve
-// is reduced, but not below minReserve, which leaves room to flush the state and then delete data.
+// DefaultReserve is a server's default for Config.DiskReserve. On a small file system, the reserve
+// is reduced, but never below minReserve. That minimum leaves enough room to flush the state to
+// disk and then delete data.
 const (
 	DefaultReserve = 256 << 20
 	minReserve     = 32 << 20
@@ -47,7 +48,8 @@ var ErrDiskFull = errors.New("the leader's disk is nearly full, or too few voter
 
 // DiskStatus is the free space in the file system of the data directory.
 type DiskStatus struct {
-	// bytes available to this process, including the space held by its placeholder (ballast) file
+	// Free is the number of bytes available to this process, including the space held by its
+	// placeholder (ballast) file.
 	Free    uint64
 	Total   uint64 // size of the file system in bytes
 	Reserve uint64 // bytes reserved; 0 disables monitoring
@@ -157,9 +159,9 @@ func (d *Disk) Measure() DiskStatus {
 	return now
 }
 
-// fullMark returns the free space below which the disk counts as full: a quarter of the reserve. For
-// a small reserve it is more, because the log store needs room to move entries from its journal
-// file into its database.
+// fullMark returns the amount of free space below which the disk is considered full. This is
+// normally a quarter of the reserve. If the reserve is small, the mark is higher than a quarter,
+// because the log store needs room to move entries from its journal file into its database.
 func (d *Disk) fullMark() uint64 {
 	return max(d.reserve/4, min(4<<20+logstore.JournalBytes, d.reserve*3/8))
 }
@@ -179,8 +181,9 @@ func (d *Disk) removeBallast() (freed uint64) {
 	return freed
 }
 
-// makeRoom returns an error unless `size` bytes can be written, using the reserve. It deletes the
-// placeholder file if its space is needed.
+// makeRoom checks that `size` bytes can be written, counting the reserved space as available. It
+// deletes the placeholder (ballast) file if that file's space is needed. It returns an error if
+// there is not enough space.
 func (d *Disk) makeRoom(size uint64) error {
 	const margin = 1 << 20
 	s := d.Measure()
@@ -195,8 +198,9 @@ func (d *Disk) makeRoom(size uint64) error {
 	return nil
 }
 
-// admitCompaction returns an error unless a compaction of the state may write `size` more bytes. It
-// keeps the disk from becoming full, so that an administrator can always delete more data.
+// admitCompaction returns an error if there is too little space for a compaction of the state
+// database to write `size` more bytes. A compaction must not fill the disk, so that an
+// administrator can always delete more data.
 func (d *Disk) admitCompaction(size int64) error {
 	if d.reserve == 0 {
 		return nil
@@ -204,9 +208,10 @@ func (d *Disk) admitCompaction(size int64) error {
 	return d.makeRoom(uint64(size) + d.fullMark() + d.reserve/8)
 }
 
-// Admit returns ErrDiskFull if a leader must not propose a command for lack of disk space. It calls
-// mayUseReserve only if space is low. While the leader is still looking for a successor, other
-// commands can use up to a quarter of the reserve.
+// Admit returns ErrDiskFull if the leader has too little disk space to propose a command. If space
+// is low, Admit calls mayUseReserve, which reports whether the command is allowed to use the
+// reserved space. While the leader is still trying to transfer leadership, all other commands may
+// use up to a quarter of the reserve.
 func (d *Disk) Admit(mayUseReserve func() bool) error {
 	s := d.Status()
 	if s.Full || s.Low && (d.RejectProposals.Load() || s.Free < s.Reserve/4*3) && !mayUseReserve() {
@@ -243,7 +248,7 @@ func (d *Disk) admitAppend(size int) error {
 	return nil
 }
 
-// checkSpace returns an error unless there is room for a single large write, such as a snapshot.
+// checkSpace returns an error if there is no room for a single large write, such as a snapshot.
 func (d *Disk) checkSpace(size int64) error {
 	if d.reserve == 0 {
 		return nil

@@ -77,7 +77,7 @@ func TestDiskMarks(t *testing.T) {
 	}
 }
 
-// A node reuses the ballast file (which reserves disk space) from an earlier run. It deletes the
+// A node reuses the ballast file that an earlier run created to reserve disk space. It deletes the
 // file if the disk reserve has been disabled.
 func TestDiskBallastOfAnEarlierRun(t *testing.T) {
 	dir := t.TempDir()

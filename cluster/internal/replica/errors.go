@@ -14,7 +14,8 @@ var (
 	ErrSealed = errors.New("this node is sealed: enter key holders' shares (hizo cluster unseal), or wait until enough other nodes run to unseal it")
 	// ErrNotInitialized means that this node belongs to no cluster yet.
 	ErrNotInitialized = errors.New("the cluster is not initialized: run hizo cluster init")
-	// ErrAlreadyInitialized rejects an init, join or restore on a node that belongs to a cluster.
+	// ErrAlreadyInitialized means that an init, join or restore was rejected because the node
+	// already belongs to a cluster.
 	ErrAlreadyInitialized = errors.New("this node already belongs to a cluster: nothing was changed")
 	// ErrOverloaded means that too many records wait to be committed. Nothing was proposed.
 	ErrOverloaded = errors.New("too many requests are waiting to be committed: try again later")
@@ -26,8 +27,8 @@ var (
 	ErrShutdown = errors.New("this node is shutting down: ask another node")
 	// ErrCommand means that an encoded record cannot be decoded, which indicates a bug.
 	ErrCommand = errors.New("the encoded command cannot be decoded; please report this as a bug")
-	// ErrNotAllowed denies an RPC from another node, for example one that is not a member, is
-	// unapproved or is quarantined.
+	// ErrNotAllowed means that an RPC from another node was denied, for example because that node
+	// is not a member, is unapproved or is quarantined.
 	ErrNotAllowed = errors.New("permission denied: this member is not allowed to do that")
 	// ErrJoinToken means that a join token was rejected. The wrapping error says why.
 	ErrJoinToken = errors.New("the join token does not admit this node: ask for a new one (hizo cluster join-token)")

@@ -7,8 +7,8 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// idleAfter is how long a follower must have been up to date before the leader delays empty
-// AppendEntries requests to it. idleAfter is also the maximum delay.
+// idleAfter is how long a follower must have been up to date before the leader starts delaying
+// empty AppendEntries requests to it. idleAfter is also the maximum delay.
 //
 // The value must be at least Raft's election timeout. Otherwise a leadership transfer could time
 // out while it waits for a delayed request.
@@ -66,8 +66,8 @@ func (a *idleAppends) watch(r *raft.Raft) {
 	}))
 }
 
-// delay blocks for up to idleAfter while req would tell the follower nothing new. If new log
-// entries arrive meanwhile, delay may add them to req. Raft then counts those entries as sent
+// delay blocks for up to idleAfter if req would tell the follower nothing new. If new log entries
+// arrive during the wait, delay may add them to req. Raft then treats those entries as sent
 // (hashicorp/raft, replication.go, updateLastAppended).
 func (a *idleAppends) delay(id raft.ServerID, req *raft.AppendEntriesRequest) {
 	if len(req.Entries) > 0 || isHeartbeat(req) {
@@ -90,8 +90,9 @@ func (a *idleAppends) delay(id raft.ServerID, req *raft.AppendEntriesRequest) {
 	}
 }
 
-// checkIdle returns nil if the empty request req must be sent now. In that case it may add new log
-// entries to req. Otherwise it returns a channel that is closed when the caller should check again.
+// checkIdle decides whether the empty AppendEntries request req can be delayed. If so, it returns a
+// channel that is closed when the caller should check again. If req must be sent now, checkIdle
+// returns nil, and may add new log entries to req.
 func (a *idleAppends) checkIdle(id raft.ServerID, req *raft.AppendEntriesRequest) <-chan struct{} {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -113,8 +114,8 @@ func (a *idleAppends) checkIdle(id raft.ServerID, req *raft.AppendEntriesRequest
 	return a.changed
 }
 
-// sent records the outcome of a request. After a failure, the follower no longer counts as up to
-// date, because it may have restarted and lost its commit index.
+// sent records the outcome of an AppendEntries request. After a failure, the follower is no longer
+// considered up to date, because it may have restarted and lost its commit index.
 func (a *idleAppends) sent(id raft.ServerID, req *raft.AppendEntriesRequest, accepted bool) {
 	if !accepted {
 		a.update(func() { delete(a.upToDate, id) })

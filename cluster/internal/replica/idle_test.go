@@ -118,8 +118,8 @@ func TestIdleMessages(t *testing.T) {
 	})
 }
 
-// The first entry after an idle time commits in one round trip, and followers apply it as soon as
-// ever.
+// The first entry after an idle period commits in one round trip, and followers apply it without
+// any extra delay.
 func TestIdleLeaderCommitsAtOnce(t *testing.T) {
 	runIdle(t, func(t *testing.T, c *idleCluster) {
 		within(t, roundTrip, func() raft.Future { return c.nodes[0].raft.VerifyLeader() })
@@ -133,7 +133,8 @@ func TestIdleLeaderCommitsAtOnce(t *testing.T) {
 	})
 }
 
-// Delayed appends neither keep an isolated leader in office nor delay its shutdown.
+// Delaying empty AppendEntries requests must not keep an isolated leader from stepping down, and
+// must not slow its shutdown.
 func TestIdleLeaderStepsDown(t *testing.T) {
 	runIdle(t, func(t *testing.T, c *idleCluster) {
 		c.nodes[0].DisconnectAll()
@@ -153,7 +154,8 @@ func TestIdleLeaderTransfers(t *testing.T) {
 	})
 }
 
-// Tasks that start at different times run together, and keep their intervals.
+// Periodic tasks that start at different times tick at the same moments, and each keeps its own
+// interval.
 func TestEveryRunsOnTheBeat(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for range 5 {

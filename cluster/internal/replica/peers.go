@@ -118,7 +118,8 @@ func (u failingConn) NewStream(
 	return nil, u.err
 }
 
-// codeDiskFull stands for ErrDiskFull between nodes. No other error uses this code.
+// codeDiskFull is the gRPC status code that represents ErrDiskFull in RPCs between nodes. No other
+// error uses this code.
 const codeDiskFull = codes.DataLoss
 
 // ToStatusError converts an error to a gRPC status. FromStatusError reverses that on the calling

@@ -48,8 +48,8 @@ type Proposer struct {
 	raft   applier
 	now    func() int64 // local clock, Unix milliseconds
 	leader func() LeaderInfo
-	// leads reports whether this node is the Raft leader. It reflects a leadership change before
-	// Hold or CloseWith is called.
+	// leads reports whether this node is the Raft leader. Its result changes as soon as leadership
+	// changes, which is before Hold or CloseWith is called.
 	leads func() bool
 
 	wake    chan struct{} // capacity 1; signals that there may be records to propose
@@ -67,12 +67,13 @@ type Proposer struct {
 	inflight  map[*inflightEntry]struct{}
 	completed uint64 // number of entries that have committed or failed
 	last      int64  // cluster time of the newest entry proposed
-	// asks the leader to compare its clock with the voters' clocks; called at most once per call of
-	// OpenAt
+	// jump asks the leader to compare its clock with the voters' clocks. It is called at most once
+	// after each call to OpenAt.
 	jump    func()
 	stopped bool // whether Shutdown was called
 
-	// reports whether the clock has jumped forward since the voters last confirmed it; may be nil
+	// stepped reports whether the local clock has jumped forward since the voters last confirmed
+	// it. It may be nil.
 	stepped func(now int64) bool
 
 	draining    bool
@@ -103,7 +104,8 @@ type proposal struct {
 type inflightEntry struct {
 	metrics *proposerMetrics
 	batch   []*proposal
-	// the batch's records, kept separately because callers may reuse the proposals after Shutdown
+	// records holds the encoded records of the batch. They are stored separately, because callers
+	// may reuse the proposals after Shutdown.
 	records [][]byte
 	once    sync.Once
 }
@@ -170,9 +172,9 @@ func (p *Proposer) ResetTime(to int64) {
 	p.last = to
 }
 
-// CloseWith closes the proposer, so that queued and new records fail with the given error. If
-// leadership was lost during a leadership transfer, the records fail only when Resume is called, so
-// that the error can name the new leader.
+// CloseWith closes the proposer, so that queued and new records fail with the error `why`. If
+// leadership was lost during a leadership transfer, the records stay queued and fail only when
+// Resume is called. By then, the error can name the new leader.
 func (p *Proposer) CloseWith(why error) {
 	p.mu.Lock()
 	p.state, p.closeErr = proposerClosed, why
@@ -285,8 +287,8 @@ func (p *Proposer) enqueue(it *proposal) error {
 }
 
 // queuesWhileClosed reports whether a closed proposer should queue records instead of rejecting
-// them. It should during a leadership transfer, and between winning an election and the call to
-// Hold. The caller must hold p.mu.
+// them. That is the case during a leadership transfer, and from winning an election until Hold is
+// called. The caller must hold p.mu.
 func (p *Proposer) queuesWhileClosed() bool {
 	return !p.stopped && p.closeErr == ErrNotLeading && (p.steppedDown || p.leads())
 }

@@ -106,9 +106,9 @@ func (p *Proposer) proposeAsync(t *testing.T, ctx context.Context, action string
 	return out
 }
 
-// Each possible outcome of an entry gives the caller the right result. "persisted" is an entry
-// whose write failed but that is in the log anyway. It must never be reported as a definite
-// failure.
+// For each possible outcome of a log entry, the caller gets the right result. In the case
+// "persisted", the write of the entry failed, but the entry is in the log anyway. That case must
+// never be reported as a definite failure.
 func TestProposalOutcomes(t *testing.T) {
 	for name, c := range map[string]struct {
 		err     error
@@ -182,8 +182,8 @@ func TestGroupCommit(t *testing.T) {
 	}
 }
 
-// Before its term has begun, a leader queues records and does not propose them. If the term ends
-// first, the callers learn that nothing was proposed.
+// A new leader queues records, and proposes none until its proposer is opened. If it loses
+// leadership before then, the callers learn that nothing was proposed.
 func TestHolding(t *testing.T) {
 	p, r := testProposer(t)
 	p.Hold()
@@ -370,8 +370,8 @@ func TestEntryTime(t *testing.T) {
 	}
 }
 
-// Raft reports leadership shortly before the node starts the term. Records that arrive in between
-// are queued, and always complete.
+// Raft reports that this node is the leader shortly before the node calls Proposer.Hold. Records
+// that arrive in between are queued, and their callers always get a result.
 func TestRecordsBeforeATermIsHandled(t *testing.T) {
 	r := newFakeRaft()
 	var leads atomic.Bool

@@ -165,18 +165,18 @@ func (r *Replica) Voters() []string {
 	return ids
 }
 
-// Reconcile calls the `step` function repeatedly until ctx is done. It calls `step` after each
-// state change that Store.Notable signals, but at most every 50 ms. Without changes it calls `step`
-// every 250 ms, slowing to once a second after ten seconds with no change or error. It logs errors
-// other than ErrSealed.
+// Reconcile calls `step` repeatedly until ctx is done. It calls `step` after each state change that
+// Store.Notable signals, but at most once every 50 ms. If nothing changes, it calls `step` every
+// 250 ms. After ten seconds without a change or an error, it slows down to once a second. It logs
+// all errors except ErrSealed.
 func (r *Replica) Reconcile(ctx context.Context, step func() error) {
 	const minPause, quietAfter = 50 * time.Millisecond, 10 * time.Second
 	lastLogged, failed, active := "", time.Time{}, time.Now()
 	for {
 		changed := r.Store.Notable()
 		if err := step(); err != nil && ctx.Err() == nil && !errors.Is(err, ErrSealed) {
-			// Log an error only if it differs from the last logged error, or if nothing has failed
-			// for a minute.
+			// Log the error if it differs from the last logged error, or if the previous failure
+			// was more than a minute ago.
 			if text := err.Error(); text != lastLogged || time.Since(failed) > time.Minute {
 				lastLogged = text
 				r.Log.Info("background task failed; retrying", "error", err)

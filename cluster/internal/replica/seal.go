@@ -52,8 +52,9 @@ func BoundToSeal(dataDir string) bool {
 }
 
 // CheckSeal verifies that the configured seal device belongs to this node, and then tests the
-// device with ProbeSeal. Call CheckSeal before creating any key in the device. With another node's
-// device, this node would overwrite its own files and destroy that node's HSM keys.
+// device with ProbeSeal. Call CheckSeal before creating any key in the device. If the device
+// belonged to another node, this node would overwrite its own files and destroy the other node's
+// HSM keys.
 func (r *Replica) CheckSeal(ctx context.Context) error {
 	s := r.Config.Seal
 	public, err := x509.MarshalPKIXPublicKey(s.Identity().Public())
@@ -86,8 +87,8 @@ func (r *Replica) CheckSeal(ctx context.Context) error {
 }
 
 // ProbeSeal checks that the seal device can encrypt and decrypt with the node's local key, and
-// creates the key if necessary. This detects a device that can only sign before the node
-// initializes or joins a cluster.
+// creates the key if necessary. It runs before the node initializes or joins a cluster, to detect a
+// device that can sign but cannot encrypt.
 func ProbeSeal(ctx context.Context, s seal.Seal) (err error) {
 	defer func() {
 		if err != nil {

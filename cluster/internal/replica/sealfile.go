@@ -16,7 +16,8 @@ import (
 type SealedFile[T any] struct {
 	seal seal.Seal
 	Path string
-	// label that the encryption authenticates, so that another encrypted file cannot be substituted
+	// name is a label that the encryption authenticates, so that an attacker cannot substitute
+	// another encrypted file.
 	name string
 
 	loaded bool // whether the fields cached and exists are valid

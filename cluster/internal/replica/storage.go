@@ -114,8 +114,9 @@ type reclaimState struct {
 	failed  bool
 }
 
-// reclaimIfDue reclaims disk space if there is new garbage, or if the log has grown by logBytes.
-// After a failure it waits for a minute, unless more values are deleted.
+// reclaimIfDue reclaims disk space if more data has been deleted since the last attempt, or if the
+// Raft log has grown by logBytes. After a failed attempt, it retries only when more secret values
+// have been deleted or a minute has passed.
 func (r *Replica) reclaimIfDue(last *reclaimState, logBytes int64) {
 	garbage := r.Store.Garbage()
 	due := last.at.IsZero() || garbage != last.garbage || r.bytesAfterSnapshot() >= logBytes
@@ -133,9 +134,9 @@ func (r *Replica) reclaimIfDue(last *reclaimState, logBytes int64) {
 	}
 }
 
-// reclaim returns the space of deleted data to the file system, and truncates the log. It takes a
-// snapshot after each step of the compaction, because snapshots are hard links to the state's files:
-// a replaced file takes space until no snapshot has it.
+// reclaim returns the space of deleted data to the file system, and truncates the Raft log. It
+// takes a new snapshot after each step of the compaction. Snapshots are hard links to the state's
+// files, so the space of a replaced file is freed only when no snapshot links to it anymore.
 func (r *Replica) reclaim() error {
 	const maxFlush = 8 << 20 // size of the state's memtable, which a snapshot writes to the disk
 	for r.Ctx.Err() == nil {

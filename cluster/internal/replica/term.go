@@ -76,7 +76,8 @@ func (t *Term) ProposeOn(
 	return result, ResultError(result)
 }
 
-// Released is a secret value that a leader task has read. The read has been audited.
+// Released is a decrypted secret value that a background task on the leader has read with
+// Term.Release. The read has been audited.
 type Released struct {
 	Ref   fsm.Ref // reference to the secret, including the version that was read
 	Value map[string]secret.Bytes
@@ -131,8 +132,9 @@ func (t *Term) VerifyMAC(record fsm.MACed, mac []byte) error {
 	return VerifyMAC(keys, cl, record, mac)
 }
 
-// Allowlist returns what the work for a vault can reach outside the cluster. Only a delegated vault
-// is restricted. After an error, the result allows nothing.
+// Allowlist returns the destinations outside the cluster that may be contacted on behalf of a
+// vault. Only delegated vaults are restricted. If Allowlist returns an error, the returned list
+// allows nothing.
 func (t *Term) Allowlist(vault string) (outbound.Allowlist, error) {
 	d, delegated := t.Store().Delegation(vault)
 	if !delegated {

@@ -10,9 +10,10 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// A node is short of CPU time if at least minLateBeats of its last 64 timers fired more than
-// lateBeat late. It then multiplies Raft's timeouts by timeoutFactor. Otherwise it would mistake its
-// own delays for failures of other nodes, and each needless election would discard work in progress.
+// A node considers itself starved of CPU time if at least minLateBeats of its last 64 timer ticks
+// fired more than lateBeat late. It then multiplies Raft's timeouts by timeoutFactor. Otherwise it
+// would mistake its own delays for failures of other nodes, and each needless election would
+// discard work in progress.
 const (
 	lateBeat      = 30 * time.Millisecond
 	minLateBeats  = 4
@@ -46,18 +47,20 @@ func (r *Replica) scaleTimeouts(starved bool) {
 	r.Reconfigure(func(c *raft.Config) {
 		c.LeaderLeaseTimeout = factor * r.raftConfig.LeaderLeaseTimeout
 		c.ElectionTimeout = factor * r.raftConfig.ElectionTimeout
-		// A leader derives its heartbeat interval from this timeout, and must not send fewer.
+		// Raise HeartbeatTimeout only on followers. A leader derives its heartbeat interval from
+		// this timeout, and must not send heartbeats less often.
 		if c.HeartbeatTimeout = r.raftConfig.HeartbeatTimeout; !r.IsLeader() {
 			c.HeartbeatTimeout *= factor
 		}
 	})
 }
 
-// Reconfigure changes the configuration of the running Raft.
+// Reconfigure changes the configuration of the running Raft instance.
 //
-// Raft.ReloadConfig cannot change the leader lease, so Reconfigure writes to the unexported field
-// from which Raft reads its configuration for each use. A longer lease is safe, because no read
-// relies on it: it only decides when an isolated leader steps down.
+// Raft.ReloadConfig cannot change the leader lease. So Reconfigure writes directly to the
+// unexported field that holds Raft's configuration, which Raft rereads on every use. A longer lease
+// is safe, because Hizo's reads do not rely on the lease. The lease only determines when an
+// isolated leader steps down.
 func (r *Replica) Reconfigure(change func(*raft.Config)) {
 	r.reconfiguring.Lock()
 	defer r.reconfiguring.Unlock()

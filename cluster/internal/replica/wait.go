@@ -16,8 +16,8 @@ const beat = 250 * time.Millisecond
 // firstBeat is the time from which beats are counted.
 var firstBeat = time.Now()
 
-// untilBeat shortens the duration d so that it ends a whole number of `step` intervals after
-// firstBeat. The duration must be at least one such interval.
+// untilBeat shortens d so that a wait of d from now ends at a whole multiple of `step` after
+// firstBeat. d must be at least `step`.
 func untilBeat(d, step time.Duration) time.Duration {
 	return d - ((time.Since(firstBeat)+d)%step+step)%step // the test clock may be before firstBeat
 }

@@ -7,13 +7,15 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// The watchdog counts checks instead of measuring time. A process that is paused or gets little CPU
-// time also runs fewer checks, and so is not mistaken for a stuck one.
+// The watchdog detects a stall by counting checks without progress, not by measuring elapsed time.
+// A process that is paused or gets little CPU time also runs fewer checks, so it is not mistaken
+// for a stalled one.
 const (
 	watchdogInterval = time.Second
 	localChecks      = 15 // checks without progress after which work within this node counts as stuck
-	// commitChecks is the same limit for committing one entry. It is higher, because the largest
-	// entry may have to cross a slow link.
+	// commitChecks is the number of checks without progress after which committing one entry is
+	// considered stuck. It is higher than localChecks, because the largest entry may have to cross
+	// a slow link.
 	commitChecks = 120
 )
 
@@ -35,7 +37,8 @@ type progressSample struct {
 	done uint64
 }
 
-// stuck evaluates the sample that the previous call requested, and requests the next one.
+// stuck reports whether the watched part has made no progress for more than c.limit checks. It
+// evaluates the sample that the previous call requested, and then requests the next sample.
 func (c *progressCheck) stuck() bool {
 	c.missed++
 	select {
@@ -72,8 +75,9 @@ func (r *Replica) watchdogLoop() {
 	checks := []*progressCheck{
 		{name: "the state machine", limit: localChecks, sample: r.Store.Progress},
 		{name: "Raft's main loop", limit: localChecks, sample: func() (bool, uint64) {
-			// The main loop rejects an empty configuration in every state, without using the disk or
-			// the network. Raft has no other call that only passes through that loop.
+			// Use BootstrapCluster as a no-op probe of Raft's main loop. In every state, the loop
+			// rejects an empty configuration without using the disk or the network. No other Raft
+			// call passes through the loop without side effects.
 			_ = r.Raft.BootstrapCluster(raft.Configuration{}).Error()
 			return true, 0
 		}},
@@ -105,8 +109,9 @@ func (r *Replica) watchdogLoop() {
 	}
 }
 
-// progress reports whether the proposer has no work that it could do, and how many entries it has
-// completed. Records that wait for the voters to confirm the leader's clock are not such work.
+// progress reports whether the proposer is idle, and how many entries it has completed. The
+// proposer is also considered idle if its queued records are only waiting for the voters to confirm
+// the leader's clock.
 func (p *Proposer) progress() (idle bool, completed uint64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

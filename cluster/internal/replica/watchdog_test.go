@@ -99,7 +99,8 @@ func TestWatchdog(t *testing.T) {
 	for _, tt := range []struct {
 		name   string
 		voters []raft.ServerID
-		// cause runs in a goroutine of its own. `block` returns when the fault is repaired.
+		// cause triggers the fault, and runs in its own goroutine. Its `block` argument blocks
+		// until the test repairs the fault.
 		cause   func(w *watched, block func())
 		stalled string
 	}{

@@ -48,18 +48,18 @@ func Begin(ctx context.Context, destination string) *Operation {
 	return o
 }
 
-// Run is an operation that consists of one call. See Call.
+// Run performs an operation that consists of a single call to f. See Call.
 func Run[T any](ctx context.Context, destination string, f func(context.Context) (T, error)) (T, error) {
 	o := Begin(ctx, destination)
 	defer o.cancel(nil)
 	return Call(o, f)
 }
 
-// Call returns the results of f, which gets the operation's context. That context is canceled if f
-// neither returns nor reports progress (see Progress) for Timeout. Once it is done, Call returns an
-// error that wraps the cause, and further calls fail.
+// Call calls f with the operation's context, and returns f's results. The context is canceled if f
+// runs for Timeout without returning or reporting progress (see Progress). Once the context is
+// done, Call returns an error that wraps the cause, and later calls on the operation fail.
 //
-// After an error f may still be running, so it must not use memory that the caller reuses.
+// After an error, f may still be running, so f must not use memory that the caller reuses.
 func Call[T any](o *Operation, f func(context.Context) (T, error)) (T, error) {
 	var none, result T
 	var err error
@@ -72,8 +72,9 @@ func Call[T any](o *Operation, f func(context.Context) (T, error)) (T, error) {
 	return result, err
 }
 
-// End ends the operation. It calls release after all other calls have returned, even if the
-// operation was canceled. It waits for release no longer than Call would.
+// End ends the operation. It calls release after all of the operation's earlier calls have
+// returned, even if the operation was canceled. If release hangs, End stops waiting for it under
+// the same conditions as Call.
 func (o *Operation) End(release func()) {
 	defer o.cancel(nil)
 	last := o.last
@@ -85,7 +86,8 @@ func (o *Operation) End(release func()) {
 	})
 }
 
-// run calls f in a new goroutine. It reports whether f has returned, and otherwise abandons it.
+// run calls f in a new goroutine and waits for it. It returns true if f returned. Otherwise it
+// abandons f, which keeps running, and returns false.
 func (o *Operation) run(f func()) bool {
 	done := make(chan struct{})
 	o.last = done
@@ -127,8 +129,9 @@ func (o *Operation) await(done <-chan struct{}) bool {
 	}
 }
 
-// Progress returns a value whose Read and Write methods report progress to the operation of ctx, if
-// there is one. Both return the length of their argument, and leave its content alone.
+// Progress returns an io.ReadWriter whose Read and Write methods only report progress to the
+// Operation in ctx, if there is one. Both methods return the length of their argument, and do not
+// modify it.
 func Progress(ctx context.Context) io.ReadWriter {
 	p, _ := ctx.Value(progressKey{}).(progress)
 	return p

@@ -42,8 +42,9 @@ type Program struct {
 	Args    []string      // command-line arguments, without the program name
 	User    string        // the user to run as; required if hizod runs as root
 	Timeout time.Duration // time limit for one run; default 20 s
-	// SameUser lets the program run as hizod's own user if hizod is not root. The program can then
-	// read everything that hizod can, including the file with the HSM's PIN.
+	// SameUser allows the program to run as the same OS user as hizod, provided that this user is
+	// not root. The program can then read everything that hizod can, including the file with the
+	// HSM's PIN.
 	SameUser bool
 }
 
@@ -143,7 +144,7 @@ func (c *rotator) TimeLimit(config map[string]string) time.Duration {
 
 func (c *Program) timeout() time.Duration { return cmp.Or(c.Timeout, 20*time.Second) }
 
-// check returns an error if anyone but the node's administrator could have modified the program.
+// check verifies that only the node's administrator can modify the program's file.
 func (c *Program) check() error {
 	info, err := os.Stat(c.Path)
 	switch {

@@ -255,7 +255,8 @@ func TestCommandVerifiesTheCurrentValue(t *testing.T) {
 	}
 }
 
-// A dry run, for example, waits less long than the program's timeout.
+// The caller's context may expire before the program's own timeout, for example in a dry run. The
+// error must then say so.
 func TestCommandIsStoppedBeforeItsTimeout(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Millisecond)
 	defer cancel()

@@ -106,7 +106,8 @@ func TestCommandRedis(t *testing.T) {
 	})
 }
 
-// ownBinary copies this test binary to a folder that the user of the program can read.
+// ownBinary copies this test binary into a directory that is readable by the OS user that runs the
+// rotation program.
 func ownBinary(t *testing.T, dir string) string {
 	t.Helper()
 	own, err := os.Executable()

@@ -26,12 +26,14 @@ var shippedDescriptions embed.FS
 type description struct {
 	URL      string   // default value of the "url" option
 	Accounts []string // default value of the "accounts" option
-	// the administrator's HTTP headers, sent with all requests below except Login and Proof
+	// Admin holds the HTTP headers that authenticate the administrator. They are sent with every
+	// request except Login and Proof.
 	Admin map[string]string
 
 	Login *keyRequest // optional request that gets a short-lived token for the Admin headers
 	Check *keyRequest // optional request that checks whether the account's key can be rotated
-	// request that creates the new key; it either sends the key or receives it in the response
+	// Make is the request that creates the new key. Either Hizo generates the key and sends it in
+	// the request, or the service generates it and returns it in the response.
 	Make  *keyRequest
 	Proof *keyRequest // read-only request that checks whether a key is valid, by authenticating with it
 	End   *keyRequest // request that revokes the old key
@@ -46,15 +48,16 @@ type keyRequest struct {
 	// OK lists the responses that mean success, and Rejected lists the responses that mean an
 	// invalid key. Each is a pattern such as "404" or "401 /reason=Login failed".
 	OK, Rejected []string
-	// maps each placeholder name to the JSON pointer of its value in the response
+	// Take lists the values to extract from the response. It maps a placeholder name to the JSON
+	// pointer of the value.
 	Take map[string]string
 
 	// Items, Name and ID are JSON pointers into the response of the request that lists keys. Items
 	// locates the list. Name and ID locate those fields within each item.
 	Items, Name, ID string
-	// Page and After are for a list that has pages, and name the query parameter that selects the
-	// next one. Page gets the page's number, counted from 1. After gets the last ID of the
-	// previous page.
+	// Page and After name the query parameter that selects the next page of a paginated key list.
+	// The parameter named by Page is set to the page number, starting at 1. The parameter named by
+	// After is set to the last ID on the previous page.
 	Page, After string
 }
 
@@ -105,7 +108,8 @@ func parseDescription(text string) (*description, error) {
 	return d, d.validate()
 }
 
-// The memory that the YAML parser needs is quadratic in the nesting, which it does not limit.
+// These limits on the size of a description bound the YAML parser's memory use. That use is
+// quadratic in the nesting depth, and the parser does not limit the depth.
 const (
 	maxDescriptionBytes  = 8 << 10
 	maxDescriptionTokens = 1500

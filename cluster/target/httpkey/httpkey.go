@@ -171,8 +171,8 @@ func (h rotator) Retire(ctx context.Context, a target.Attempt) error {
 		if err != nil {
 			return err
 		}
-		// Identify the old key by its ID only while the old key is valid. After revoking a key, the
-		// service may reuse its ID.
+		// The old key's ID can be trusted only while the old key is valid. Once a key is revoked,
+		// the service may reuse its ID for another key.
 		valid, err := c.IsValid(ctx, a.Old)
 		if err != nil {
 			return err
@@ -249,8 +249,8 @@ func (c *call) keyPrefix() string {
 	return fmt.Sprintf("hizo-%x-", sum[:8])
 }
 
-// keyName returns the name of the key that this attempt creates. Names sort in the order of the
-// attempts, so a delayed call can recognize newer keys and avoid revoking them.
+// keyName returns the name of the key that this rotation creates. Keys of later rotations have
+// names that sort later, so a delayed call can recognize newer keys and avoid revoking them.
 func (c *call) keyName() string { return fmt.Sprintf("%s%x", c.keyPrefix(), c.Attempt.ID) }
 
 func (c *call) isEarlier(k listedKey) bool {
@@ -259,8 +259,9 @@ func (c *call) isEarlier(k listedKey) bool {
 
 func (c *call) isOld(k listedKey) bool { return k.id == string(c.Attempt.Old[c.idField].Reveal()) }
 
-// orphanedKeys returns the keys that earlier rotation attempts created but never put into use. To
-// be safe, it returns nil if the secret's current key is not in the list.
+// orphanedKeys returns the keys that earlier rotations created but never put into use. If the
+// secret's current key cannot be found among the keys, it returns nil, because any of them might be
+// in use.
 func (c *call) orphanedKeys(keys []listedKey) []listedKey {
 	if c.Attempt.Old != nil && !slices.ContainsFunc(keys, c.isOld) {
 		return nil
@@ -268,15 +269,15 @@ func (c *call) orphanedKeys(keys []listedKey) []listedKey {
 	return slices.DeleteFunc(slices.Clone(keys), func(k listedKey) bool { return !c.isEarlier(k) || c.isOld(k) })
 }
 
-// maxListBytes limits the names and IDs of all pages of a key list together.
+// maxListBytes limits the total size of the key names and IDs across all pages of a key list.
 const maxListBytes = 1 << 20
 
 // nextPageLink matches a Link header that points to a further page (RFC 8288).
 var nextPageLink = regexp.MustCompile(`rel="?next\b`)
 
-// list returns all of the account's keys. If the list has pages, it reads until a page is empty or
-// has "has_more": false. It fails if it can tell that it has only a part of the list, because a key
-// that is left out would not be revoked.
+// list returns all of the account's keys. If the list is paginated, it reads until a page is empty
+// or has "has_more": false. It returns an error if it detects that the list is incomplete, because
+// a key that is missing from the list would never be revoked.
 func (c *call) list(ctx context.Context) (keys []listedKey, _ error) {
 	left := c.service.Left
 	parameter, query, size := left.Page+left.After, url.Values{}, 0
@@ -305,7 +306,8 @@ func (c *call) list(ctx context.Context) (keys []listedKey, _ error) {
 		case !more && (known || parameter == "" || len(items) == 0):
 			return keys, nil
 		case len(items) == 0 || before > 0 && keys[before-1] == keys[len(keys)-1]:
-			// A key that was created between two requests can cause this once, so retry.
+			// The list can also appear not to advance if a key was created between two page
+			// requests. That is temporary, so return a transient error.
 			return nil, c.Transient(nil, "%s: the parameter %s does not select the next page", left.Do, parameter)
 		case size > maxListBytes:
 			return nil, c.Permanent("%s: the names and ids in the list exceed %d bytes", left.Do, maxListBytes)

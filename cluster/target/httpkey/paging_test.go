@@ -36,7 +36,8 @@ type keyService struct {
 	*httptest.Server
 	mu   sync.Mutex
 	keys []fakeKey
-	// the number of logins for which a deleted key keeps working, and how many each has left
+	// lag is the number of logins for which a deleted key keeps working. deleted holds the
+	// remaining number of logins for each deleted key.
 	lag     int
 	deleted map[string]int
 }
@@ -55,8 +56,9 @@ func startKeyService(t *testing.T) *keyService {
 	for range otherKeys {
 		s.add("of another team")
 	}
-	// handle serves the given patterns. OpenAI's admin requests need the admin key, and all other
-	// requests need a listed key.
+	// handle registers a handler for the given URL patterns. If admin is true, a request without
+	// basic authentication must carry OpenAI's admin key. All other requests must carry a key that
+	// s.accepts.
 	handle := func(admin bool, respond func(http.ResponseWriter, *http.Request) any, patterns ...string) {
 		for _, pattern := range patterns {
 			mux.HandleFunc(pattern, func(w http.ResponseWriter, r *http.Request) {
@@ -146,7 +148,7 @@ func (s *keyService) count(testing.TB) int {
 	return len(s.keys) - otherKeys
 }
 
-// attempt creates a key, and returns an attempt to rotate it.
+// attempt creates a key at the service, and returns a target.Attempt that rotates that key.
 func (s *keyService) attempt(description string) target.Attempt {
 	k := s.add("made by hand")
 	old := targettest.Login("svc_1", k.value)
@@ -194,7 +196,8 @@ func TestKeyListsWithPages(t *testing.T) {
 	}
 }
 
-// A description that would read only a part of the list must fail.
+// If a service description configures pagination incorrectly, so that only part of the key list is
+// read, the rotation must fail.
 func TestPartialKeyListsAreRejected(t *testing.T) {
 	for _, c := range []struct{ description, from, to, want string }{
 		{"openai", ", after: after", "", "has more pages"},
@@ -211,8 +214,9 @@ func TestPartialKeyListsAreRejected(t *testing.T) {
 	}
 }
 
-// OpenAI caches authentication (openai 3.76.1, api_keys.update), so a deleted key could work for a
-// moment. The rotation must not finish before the key is rejected, and must be retried.
+// OpenAI caches authentication results (openai 3.76.1, api_keys.update), so a deleted key can keep
+// working for a moment. The step that revokes the key must be retried until the service rejects the
+// key.
 func TestDeletedKeyWorksForAMoment(t *testing.T) {
 	s, to := startKeyService(t), httpkey.New(targettest.Loopback)
 	s.lag = 3

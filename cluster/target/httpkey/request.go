@@ -36,8 +36,9 @@ type templateFiller struct {
 	filled  int // bytes substituted so far
 }
 
-// maxFilled limits the bytes that are substituted into one request, or taken from one response. A
-// description can repeat a value that the server chose.
+// maxFilled limits the total bytes that are substituted into one request, or extracted from one
+// response. The limit is needed because a template can use a large, server-supplied value many
+// times.
 const maxFilled = 256 << 10
 
 func (f *templateFiller) fail(text string) {
@@ -110,8 +111,8 @@ func (f *templateFiller) headers(templates map[string]string) map[string]string 
 	return headers
 }
 
-// send fills in the placeholders of r and sends the request. The headers of r override the common
-// headers. The query, which may be nil, is added to that of r.
+// send fills in the placeholders of r and sends the request. The headers of r override those in
+// `common`. The parameters in `query`, which may be nil, are added to the request's URL.
 func (c *call) send(
 	ctx context.Context, r *keyRequest, common map[string]string, query url.Values,
 ) (jsonapi.Response, error) {

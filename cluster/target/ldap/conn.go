@@ -13,7 +13,8 @@ import (
 	"github.com/hizo/hizo/transport/outbound"
 )
 
-// The decoder copies a response once for each level of nesting, and LDAP needs only a few levels.
+// Limit the nesting depth of BER responses, because the decoder copies a response once for each
+// level of nesting. LDAP needs only a few levels.
 func init() { ber.MaxNestingDepth = 32 }
 
 // maxResponses limits the bytes that a server can send on one connection.
@@ -132,9 +133,10 @@ func (c *call) open(ctx context.Context, at target.Address) (*session, error) {
 	return s, nil
 }
 
-// openServer opens a session on c.servers[i], and then calls probe unless it is nil. If option host
-// lists several servers, each has a time limit for this (see target.Step.VisitAll), so that a hung
-// server leaves time for the others. A server that exceeds the limit counts as down.
+// openServer opens a session on c.servers[i]. If probe is not nil, it then calls probe with the
+// session. If the "host" option lists several servers, these steps have a time limit per server
+// (see target.Step.VisitAll), so that a hung server does not use up the time for the others. A
+// server that exceeds the limit is treated as down.
 func (c *call) openServer(ctx context.Context, i int, probe func(context.Context, *session) error) (*session, error) {
 	if err := c.hung[i]; err != nil {
 		return nil, err
@@ -209,9 +211,9 @@ func (s *session) modifyIf(ctx context.Context, filter string, r *ldap.ModifyReq
 	return s.describeError(ctx, s.dn, s.conn.Modify(r))
 }
 
-// primary opens a session at the first writable host. It probes each host with a write whose
-// condition is always false, so nothing changes. A writable server reports the failed condition,
-// whereas a replica rejects the write outright.
+// primary opens a session on the first writable server in c.hosts. To find it, primary sends each
+// server a conditional write whose condition is always false, so nothing is modified. A writable
+// server responds that the condition failed. A replica rejects the write itself.
 func (c *call) primary(ctx context.Context) (*session, error) {
 	var why error
 	replicas := 0

@@ -111,8 +111,8 @@ func (c *call) atPrimary(ctx context.Context, f func(s *session, old []string) e
 	return f(s, old)
 }
 
-// verifyOld checks that the server accepts the secret's current value. It does nothing if there is
-// no current value, or if the attempt is a reset (`hizo rotation run --reset`).
+// verifyOld checks that the server accepts the secret's current value. It skips the check if there
+// is no current value, or if the user ran `hizo rotation run --reset`.
 func (s *session) verifyOld(ctx context.Context) error {
 	if !s.Old.IsSet() || s.Attempt.Reset {
 		return nil
@@ -196,7 +196,7 @@ func (rotator) Retire(ctx context.Context, a target.Attempt) error {
 	})
 }
 
-// Fence rolls the attempt back by removing the new password. If the old password is invalid, Fence
+// Fence rolls back the rotation by removing the new password. If the old password is invalid, Fence
 // keeps the new one to avoid locking the account out.
 //
 // Fence writes to the entry even if there is nothing to remove. The write changes the entry's

@@ -116,8 +116,8 @@ func TestLDAPEntries(t *testing.T) {
 		_ = targettest.DryRunAndStage(t, to, &a, "")
 		through := a
 		through.Config = proxy.Config(a.Config)
-		// try several times: the proxy freezes the nth chunk of data, and the chunk that holds the
-		// modify request varies
+		// The proxy must freeze the chunk of data that holds the modify request. That chunk's
+		// position varies, so try different positions until one matches.
 		for n := range 50 {
 			frozen, done := proxy.FreezeRequest(n%10), make(chan error, 1)
 			go func() { done <- to.Apply(t.Context(), through) }()
@@ -144,7 +144,8 @@ func TestLDAPEntries(t *testing.T) {
 	})
 }
 
-// The kernel completes TCP handshakes for a frozen process (listen(2)). It counts as down.
+// A frozen server must be treated as down, even though the kernel still completes TCP handshakes
+// for it (listen(2)).
 func TestLDAPSkipsAFrozenHost(t *testing.T) {
 	t.Parallel()
 	db := servertest.StartLDAP(t, false)

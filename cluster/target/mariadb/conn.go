@@ -49,9 +49,9 @@ type session struct {
 	target.Step
 }
 
-// openSession logs in. If multiStatements is true, a query may contain several statements. The
-// plugins of MariaDB use challenge-response authentication. Those of MySQL can request the password
-// itself, which is then encrypted by TLS or with the server's RSA key.
+// openSession connects to the server and logs in. If multiStatements is true, a query may contain
+// several statements. MariaDB's authentication plugins use challenge-response. MySQL's plugins can
+// ask for the password itself, which is then encrypted by TLS or with the server's RSA key.
 func openSession(
 	ctx context.Context, s target.Step, a target.Address, l target.Login, name string, multiStatements bool,
 ) (*session, error) {
@@ -62,8 +62,9 @@ func openSession(
 	c.MultiStatements = multiStatements
 	c.ConnectionAttributes = "program_name:" + name
 	c.Logger = log.New(io.Discard, "", 0) // the driver would log untrusted text from the server
-	// Have the server close idle sessions. Otherwise a Hizo node that hangs would hold its lock on
-	// the account forever. MySQL has no max_statement_time, and skips comments that begin with M!.
+	// Set wait_timeout so that the server closes idle sessions. Otherwise a hung Hizo node would
+	// hold its lock on the account forever. Only MariaDB has max_statement_time, so it is set
+	// inside a /*M! */ comment, which MariaDB executes and MySQL ignores.
 	c.Params = map[string]string{"wait_timeout": "15", "lock_wait_timeout": "5 /*M! , max_statement_time = 10 */"}
 	connector, err := mysql.NewConnector(c)
 	if err != nil {
@@ -139,8 +140,8 @@ func (m *session) namedColumn(ctx context.Context, name, query string, args ...a
 
 var versionPattern = regexp.MustCompile(`^(?:5\.5\.5-)?(\d+)\.(\d+)\.(\d+)`)
 
-// checkVersion returns an error unless the server is of the target's kind, and its accounts can
-// have several passwords.
+// checkVersion checks that the server is the expected product (MariaDB or MySQL), and that its
+// version supports several passwords per account.
 func (m *session) checkVersion(ctx context.Context) error {
 	var text string
 	if err := m.QueryRowContext(ctx, "SELECT VERSION()").Scan(&text); err != nil {
@@ -196,7 +197,8 @@ func (m *session) lock(ctx context.Context, a accountName) error {
 	}
 }
 
-// killSession kills a session, unless it has ended already. It returns the driver's error unchanged.
+// killSession kills a session. It returns nil if the session has already ended, and returns any
+// other driver error unchanged.
 func (m *session) killSession(ctx context.Context, id int64) error {
 	if _, err := m.ExecContext(ctx, "KILL "+strconv.FormatInt(id, 10)); !hasErrorNumber(err, 1094) {
 		return err
@@ -217,7 +219,8 @@ func (r authRule) clause() string {
 	return quoteName(r.Plugin) + " USING '" + strings.ReplaceAll(r.Auth, "'", "''") + "'"
 }
 
-// identified returns the clause of CREATE USER and ALTER USER that sets this rule.
+// identified returns the IDENTIFIED clause that sets this rule in a CREATE USER or ALTER USER
+// statement.
 func (r authRule) identified(kind string) string {
 	if kind == kindMySQL { // the salts that MySQL generates contain backslashes and control characters
 		return "IDENTIFIED WITH " + quoteName(r.Plugin) + " AS 0x" + hex.EncodeToString([]byte(r.Auth))
@@ -331,7 +334,8 @@ func describeError(ctx context.Context, s target.Step, a target.Address, err err
 				a, account)
 		}
 		if errors.Is(err, mysql.ErrMalformPkt) && ctx.Err() == nil {
-			// The driver returns this error if the server requests authentication a third time.
+			// The driver returns this error if the server asks for a third round of authentication
+			// in one login.
 			return s.Transient(target.ErrRejected,
 				"%s rejects the login of %s, or the account has more than two passwords", a, account)
 		}

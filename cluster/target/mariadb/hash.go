@@ -18,8 +18,9 @@ import (
 	"github.com/hizo/hizo/crypto/secret"
 )
 
-// The password plugins. All accept a hash instead of the password, so the password reaches no
-// statement log, and MySQL's password validation and history do not apply.
+// Names of the password authentication plugins. All of them let Hizo set a hash instead of the
+// password. The password then never appears in a statement log, and MySQL's password validation and
+// history checks do not apply.
 const (
 	pluginNative  = "mysql_native_password"
 	pluginEd25519 = "ed25519" // needs MariaDB 10.1.22 or later, with the auth_ed25519 plugin installed
@@ -86,8 +87,9 @@ func matchesSHA256Crypt(hash string, password secret.Bytes) bool {
 	return parts[3] == sha256Crypt(password, parts[2], rounds)
 }
 
-// sha256Crypt returns the encoded digest of Ulrich Drepper's "Unix crypt using SHA-256 and
-// SHA-512". Libraries cut the salt to 16 bytes as that text demands, but MySQL uses 20.
+// sha256Crypt returns the encoded digest defined in Ulrich Drepper's "Unix crypt using SHA-256 and
+// SHA-512". Existing libraries cannot be used: they truncate the salt to 16 bytes, as that
+// specification requires, but MySQL uses 20-byte salts.
 func sha256Crypt(password secret.Bytes, saltText string, rounds int) string {
 	key, salt, h := password.Reveal(), []byte(saltText), sha256.New()
 	digest := func(times int, parts ...[]byte) []byte {

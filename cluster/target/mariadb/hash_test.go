@@ -18,8 +18,8 @@ func TestHashes(t *testing.T) {
 	}
 }
 
-// TestSHA256Crypt compares digests with those of `openssl passwd -5 -salt saltstring`. The tests
-// against MySQL cover its longer salts.
+// TestSHA256Crypt compares digests with those of `openssl passwd -5 -salt saltstring`. MySQL's
+// longer salts are covered by the tests that run against a MySQL server.
 func TestSHA256Crypt(t *testing.T) {
 	for password, want := range map[string]string{
 		strings.Repeat("p", 1):   "bHDezQ11.kGpMEJnAYcLH3GbJx50MyBJhhBEEKwts0/",

@@ -153,7 +153,8 @@ func (c *call) checkStoredPassword(ctx context.Context, s *session, l target.Log
 	return err
 }
 
-// keepCached calls fillLoginCache, unless the options forbid logins as the account.
+// keepCached refills MySQL's authentication cache by logging in with l (see fillLoginCache). It
+// does nothing if the options forbid logging in as the rotated account.
 func (c *call) keepCached(ctx context.Context, s *server, l target.Login) error {
 	if !c.verify {
 		return nil
@@ -161,9 +162,9 @@ func (c *call) keepCached(ctx context.Context, s *server, l target.Login) error 
 	return s.fillLoginCache(ctx, l)
 }
 
-// keepOldCached calls keepCached for the old password, if it belongs to the account that the
-// attempt changes. It skips a password that the server does not have, because a failed login counts
-// toward FAILED_LOGIN_ATTEMPTS.
+// keepOldCached refills MySQL's authentication cache for the old password (see keepCached). It does
+// so only if the old and the new password belong to the same account, and the server still has the
+// old password. A failed login would count toward FAILED_LOGIN_ATTEMPTS.
 func (c *call) keepOldCached(ctx context.Context, s *server) error {
 	if c.Kind != kindMySQL || c.Old.Username != c.New.Username {
 		return nil
@@ -249,8 +250,8 @@ func (t rotator) Retire(ctx context.Context, a target.Attempt) error {
 	})
 }
 
-// retire removes the old password. In alternating mode and on MySQL, it also leaves the new
-// password as the only password of its account.
+// retire removes the old password. In alternating mode and on MySQL, it also removes all passwords
+// except the new one from the account that has the new password.
 func (c *call) retire(ctx context.Context, s *session) error {
 	if err := c.lock(ctx, s); err != nil {
 		return err
@@ -276,8 +277,8 @@ func (c *call) retire(ctx context.Context, s *session) error {
 	return c.removeRules(ctx, s, c.account(c.Old), rules, func(r authRule) bool { return r.accepts(c.Old) })
 }
 
-// Fence rolls the attempt back: it kills the attempt's database session and removes the new
-// password. It keeps the new password if the old one is invalid, to avoid locking the account out.
+// Fence rolls back the rotation: it kills the rotation's database session and removes the new
+// password. If the old password is invalid, it keeps the new one to avoid locking the account out.
 func (t rotator) Fence(ctx context.Context, a target.Attempt) error {
 	c, err := t.beginCall(a, "fence")
 	if err != nil || c.New.Username == "" { // an attempt without new credentials has changed nothing
@@ -292,8 +293,9 @@ func (t rotator) Fence(ctx context.Context, a target.Attempt) error {
 	if err == nil {
 		return c.keepOldCached(ctx, at)
 	}
-	// Apply and the rollback can fail for the same reason, such as a missing privilege. If the
-	// server rejects the new password, there is nothing to roll back, so ignore the error.
+	// The rollback may have failed for the same reason as Apply, such as a missing privilege. If
+	// the server rejects the new password, Apply had no effect and there is nothing to roll back,
+	// so ignore the error.
 	if errors.Is(err, errNoAccount) ||
 		target.IsPermanent(err) && c.verify && target.IsRejected(at.login(ctx, c.New)) {
 		return nil
@@ -326,7 +328,7 @@ func (t rotator) runStep(ctx context.Context, a target.Attempt, name string, f f
 	return f(c, g)
 }
 
-// lock takes the named lock of each account that the attempt changes.
+// lock takes the server's named lock for each account that the rotation changes.
 func (c *call) lock(ctx context.Context, s *session) error {
 	locks := []accountName{c.account(c.New)}
 	if c.Old.Username != "" && c.Old.Username != c.New.Username {

@@ -67,7 +67,8 @@ func TestMariaDB(t *testing.T) {
 	})
 }
 
-// The driver collects the packets of a message without any limit, so the connection must have one.
+// The MySQL driver buffers all packets of a response without a size limit, so the connection itself
+// must limit the bytes received.
 func TestResponseSizeIsLimited(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {

@@ -17,9 +17,11 @@ import (
 // This file has the statements in which MySQL differs from MariaDB.
 //
 // A MySQL account has a primary and an optional secondary password, both for the same plugin. This
-// package treats them as the account's first and second authentication rule. Because there is no
-// room for a third one, a delayed call could push out a password that jobs use. So each change
-// stores the ID of its attempt in the account's attributes, and a call that finds a later ID fails.
+// package treats them as the account's first and second authentication rule.
+//
+// An account cannot have a third password, so a delayed call from an earlier rotation could evict a
+// password that jobs use. To prevent that, each change stores its rotation's ID (Attempt.ID) in the
+// account's attributes. A call fails if it finds a later ID there.
 
 // NewMySQL returns the target of kind "mysql".
 func NewMySQL() target.Target { return rotator{kindMySQL} }
@@ -42,8 +44,8 @@ const mysqlAccountQuery = `SELECT JSON_OBJECT('plugin', plugin, 'authentication_
 	'hizo_attempt', COALESCE(User_attributes->>'$.metadata.hizo_attempt', ''))
 	FROM mysql.user WHERE User = ? AND Host = ?`
 
-// readMySQLState determines whether the server is a primary or a replica. It stores the server's
-// variables under the names that MariaDB uses.
+// readMySQLState determines whether a MySQL server is a primary or a replica. It stores the
+// server's variables in s.state, under the names that MariaDB uses for them.
 func (s *server) readMySQLState(ctx context.Context) error {
 	err := s.readVariables(ctx, `SELECT CONCAT('READ_ONLY=', IF(@@read_only, 'ON', 'OFF'))
 		UNION ALL SELECT CONCAT('SERVER_ID=', @@server_uuid)
@@ -59,8 +61,9 @@ func (s *server) readMySQLState(ctx context.Context) error {
 	return describeError(ctx, s.Step, s.addr, err, "")
 }
 
-// setMySQL makes the first two rules the passwords of an account. If there is a second rule, it
-// must be one of the account's current passwords. The caller must hold the account's lock.
+// setMySQL sets the primary password of a MySQL account from rules[0], and its secondary password
+// from rules[1], if present. rules[1] must be one of the account's current passwords. The caller
+// must hold the account's lock.
 func (c *call) setMySQL(ctx context.Context, s *session, a accountName, rules []authRule) error {
 	current, err := s.rules(ctx, a)
 	if err != nil {
@@ -79,13 +82,15 @@ func (c *call) setMySQL(ctx context.Context, s *session, a accountName, rules []
 	}
 	var changes []string
 	if rules[0] != current[0] {
-		// Without RETAIN, the secondary password stays as it is.
+		// RETAIN CURRENT PASSWORD makes the current primary password the secondary one. Without
+		// that clause, the secondary password is unchanged.
 		change := rules[0].identified(kindMySQL)
 		if len(rules) > 1 && rules[1] == current[0] {
 			change += " RETAIN CURRENT PASSWORD"
 		}
-		// A lock by FAILED_LOGIN_ATTEMPTS outlasts a new password. ACCOUNT UNLOCK lifts it, but
-		// must not undo an operator's ACCOUNT LOCK.
+		// If failed logins have locked the account (FAILED_LOGIN_ATTEMPTS), a new password does not
+		// unlock it, but ACCOUNT UNLOCK does. Add that clause only if no operator has locked the
+		// account with ACCOUNT LOCK, because it would remove that lock too.
 		if string(settings["account_locked"]) == "false" {
 			change += " ACCOUNT UNLOCK"
 		}
@@ -104,9 +109,10 @@ func (c *call) setMySQL(ctx context.Context, s *session, a accountName, rules []
 	return nil
 }
 
-// fillLoginCache logs in once, so that MySQL caches the password. Each change of an account's
-// passwords removes the account from that cache, and a client with neither TLS nor the server's RSA
-// key can log in only with a cached password. A rejected login is not an error here.
+// fillLoginCache logs in once, so that MySQL adds the password to its authentication cache. Any
+// password change removes the account from that cache. A client that has neither TLS nor the
+// server's RSA key can log in only while the password is cached. fillLoginCache returns nil if the
+// login is rejected.
 func (s *server) fillLoginCache(ctx context.Context, l target.Login) error {
 	if s.Kind != kindMySQL || !l.IsSet() {
 		return nil
@@ -119,14 +125,17 @@ func (s *server) fillLoginCache(ctx context.Context, l target.Login) error {
 
 // killMySQL kills the user's sessions, and returns how many it found. MySQL has no KILL USER.
 func (s *server) killMySQL(ctx context.Context, user string) (int64, error) {
-	// Without PROCESS, the lists below silently omit other users' sessions. This statement fails.
+	// Check that the administrator has the PROCESS privilege, by running a statement that fails
+	// without it. Without PROCESS, the process lists below would silently omit other users'
+	// sessions.
 	if _, err := s.ExecContext(ctx, "SHOW ENGINE INNODB MUTEX"); hasErrorNumber(err, 1227) {
 		return 0, &mysql.MySQLError{Number: 1095} // the error of a KILL that is not permitted
 	} else if err != nil {
 		return 0, err
 	}
-	// The first list shows a session that runs a stored procedure under the procedure's definer.
-	// The second list is empty if the Performance Schema is disabled.
+	// Query both process lists, because each can miss sessions. information_schema lists a session
+	// that is running a stored procedure under the name of the procedure's definer.
+	// performance_schema is empty if the Performance Schema is disabled.
 	ids, err := s.column(ctx, `SELECT ID FROM information_schema.PROCESSLIST WHERE USER = ?
 		UNION SELECT ID FROM performance_schema.processlist WHERE USER = ?`, user, user)
 	if err != nil {

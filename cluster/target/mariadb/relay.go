@@ -17,12 +17,14 @@ import (
 	"github.com/hizo/hizo/cluster/target"
 )
 
-// A relay checks a server's packets before the driver parses them. The driver (v1.11.0) trusts the
-// sizes that a server announces, and Go cannot recover from an allocation that fails. The server
-// may belong to one team, which must not be able to stop the cluster.
+// A relay sits between the MySQL driver and the server, and checks the server's packets before the
+// driver parses them. The driver (v1.11.0) allocates memory for whatever sizes the server
+// announces, and a failed allocation crashes a Go process. Without the relay, a team that controls
+// a database server could crash the Hizo cluster.
 //
-// The driver has no hook between TLS and its parser. So the relay has the TLS connection to the
-// server, and gives the driver a second one in memory. Login methods therefore work unchanged.
+// The driver has no hook between TLS and its parser. So the relay terminates the server's TLS
+// connection, and gives the driver a second TLS connection in memory. Because the driver still sees
+// TLS, its login methods work unchanged.
 type relay struct {
 	addr target.Address
 
@@ -98,15 +100,18 @@ func (r *relay) run(ctx context.Context, driver, server net.Conn) error {
 		driver = tls.Server(driver, &tls.Config{Certificates: []tls.Certificate{certificate}, SessionTicketsDisabled: true})
 	}
 	go func() {
-		// A server that stops reading must not keep the connection after the driver has given up.
+		// Write with a deadline. Otherwise a server that stops reading could keep the connection
+		// open after the driver has given up.
 		for copyPacket(deadlineWriter{server}, driver, nil) == nil {
 		}
 		_, _ = raw.Close(), pipe.Close() // ends the loop below
 	}()
 	loggedIn := false
 	check := func(sequence byte, payload []byte) error {
-		// Only the response to a command has the number 1. From then on, any packet may be taken for
-		// a column count. The prefixes of counts above 65,535 begin no packet that Hizo needs.
+		// Sequence number 1 marks the first response to a command, so the login is over. From then
+		// on, the driver might parse any packet as a column count. Reject packets that could be
+		// parsed as a count above 65,535: those that start with 0xfd, and those of more than 8
+		// bytes that start with 0xfe. No packet that Hizo needs looks like that.
 		loggedIn = loggedIn || sequence == 1
 		if !loggedIn && len(payload) > maxLoginPacket ||
 			loggedIn && len(payload) > 0 && (payload[0] == 0xfd || payload[0] == 0xfe && len(payload) > 8) {
@@ -124,7 +129,7 @@ func (r *relay) run(ctx context.Context, driver, server net.Conn) error {
 	}
 }
 
-// cause returns the reason for an error of the driver's login.
+// cause returns the underlying reason why the driver's login failed with err.
 func (r *relay) cause(err error) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -13,9 +13,9 @@ import (
 	"github.com/hizo/hizo/crypto/secret"
 )
 
-// The servers replicate accounts, so this package changes them only on the primary and then waits
-// for replication. Being writable does not identify the primary: a replica that is not read-only
-// also accepts ALTER USER, but the change never reaches the primary.
+// The database servers replicate accounts, so this package changes an account only on the primary
+// and then waits for replication. A writable server is not necessarily the primary: a replica that
+// is not read-only also accepts ALTER USER, but that change never reaches the primary.
 
 // replicaLagTimeout is how long one step waits for a replica to catch up. After that the step
 // fails, and is retried later.
@@ -47,8 +47,8 @@ type server struct {
 	required bool  // the server is listed in the "verify_at" option
 	state    map[string]string
 	replica  bool
-	// maybeReplica is set if the server was a replica at some point since it started, and the
-	// administrator lacks the privilege to read the current replication status.
+	// maybeReplica is set if the server may be a replica: it has been one at some point since it
+	// started, and the administrator lacks the privilege to check whether it still is.
 	maybeReplica bool
 }
 
@@ -105,8 +105,8 @@ func (s *server) passwordRule(plugin string, password secret.Bytes) authRule {
 	return passwordRule(plugin, password, int(s.number("DIGEST_ROUNDS")))
 }
 
-// identity returns a key that identifies the server, regardless of the address used to reach it.
-// All nodes of a Galera cluster share one key.
+// identity returns a string that identifies the server, regardless of the address used to reach it.
+// All nodes of a Galera cluster have the same identity.
 func (s *server) identity() string {
 	if s.galera() {
 		return s.state["WSREP_CLUSTER_STATE_UUID"]
@@ -162,7 +162,8 @@ func (m serverOptions) connect(
 
 // checkWritable returns nil if accounts may be changed at a server.
 func (m serverOptions) checkWritable(s *server) error {
-	// With several hosts, a failover may be in progress, so errors are not marked as permanent.
+	// Errors are permanent only if a single host is configured. With several hosts, a failover may
+	// be in progress, so a retry may succeed.
 	var mark error
 	if len(m.hosts) == 1 {
 		mark = target.ErrPermanent

@@ -6,7 +6,8 @@ import (
 	"github.com/hizo/hizo/cluster/target"
 )
 
-// A failure of the proxy says nothing about a replica, so a rotation must not skip it.
+// If the forward proxy fails, a replica behind it may still be running. A rotation must not skip
+// that replica as if it were down.
 func TestReplicaBehindFailedProxy(t *testing.T) {
 	t.Setenv("all_proxy", "127.0.0.1:1")
 	t.Setenv("no_proxy", "other.test")

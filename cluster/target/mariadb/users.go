@@ -92,7 +92,8 @@ func (t users) Create(ctx context.Context, u target.User) error {
 	}
 	account := c.account.quoted()
 	login := target.Login{Username: u.Name, Password: u.Password}
-	// The real password is set last, so a replica that has it also has the user's privileges.
+	// Create the account with a random password, and set the real password last. Any replica that
+	// has the real password then also has the user's privileges.
 	unknown, rule := s.passwordRule(c.plugin, target.NewPassword(target.PasswordLength)),
 		s.passwordRule(c.plugin, u.Password)
 	for _, statement := range []string{
@@ -193,7 +194,8 @@ func (t users) HoldSession(ctx context.Context, u target.User) func(context.Cont
 	}
 	var held *session
 	if g.primary != nil {
-		// The login can fail for a valid role, for example if option user_host excludes this node.
+		// Ignore a failed login. It can fail even if the lease role is configured correctly, for
+		// example if the "user_host" option excludes this node.
 		login := target.Login{Username: u.Name, Password: u.Password}
 		held, _ = openSession(ctx, c.Step, g.primary.addr, login, "hizo dry-run", false)
 	}
@@ -202,7 +204,8 @@ func (t users) HoldSession(ctx context.Context, u target.User) func(context.Cont
 		if held == nil {
 			return nil
 		}
-		// MariaDB's KILL USER can succeed without the privilege, and leave the session open.
+		// Check whether the session is still open. If the administrator lacks the privilege to kill
+		// it, MariaDB's KILL USER can report success without closing it.
 		open := held.PingContext(ctx) == nil
 		if held.close(); !open {
 			return nil
@@ -249,8 +252,8 @@ func (c *userCall) kill(ctx context.Context, s *server) error {
 	}
 }
 
-// killUser tells the user's sessions to end, and returns their number. It returns the driver's
-// error unchanged.
+// killUser asks the server to terminate the user's sessions, and returns the number of those
+// sessions. It returns the driver's error unchanged.
 func (s *server) killUser(ctx context.Context, user string) (int64, error) {
 	if s.Kind == kindMySQL {
 		return s.killMySQL(ctx, user)

@@ -20,7 +20,8 @@ func TestMariaDBUsers(t *testing.T) {
 		`CREATE TABLE iris.measurements AS SELECT 42 AS sepal`,
 		`CREATE USER maker IDENTIFIED BY 'maker-password'`, `GRANT CREATE USER, CONNECTION ADMIN ON *.* TO maker`,
 		`GRANT SELECT ON mysql.global_priv TO maker`, `GRANT SELECT ON iris.* TO maker WITH GRANT OPTION`)
-	// Without the privilege, KILL USER succeeds on MariaDB 10.11.19, and the sessions stay open.
+	// If the administrator lacks CONNECTION ADMIN, KILL USER reports success on MariaDB 10.11.19,
+	// but the sessions stay open.
 	t.Run("dry run without CONNECTION ADMIN", func(t *testing.T) {
 		db.Exec(t, `CREATE USER weak IDENTIFIED BY 'weak-password'`, `GRANT CREATE USER ON *.* TO weak`,
 			`GRANT SELECT ON mysql.global_priv TO weak`)

@@ -92,7 +92,8 @@ func openSession(ctx context.Context, s target.Step, server server, l target.Log
 	return p, nil
 }
 
-// openPrepared is like openSession, for a session that runs statements (see session.prepare).
+// openPrepared calls openSession, and then session.prepare. Use it for a session that will run
+// statements.
 func openPrepared(ctx context.Context, s target.Step, server server, l target.Login, name string) (*session, error) {
 	p, err := openSession(ctx, s, server, l, name)
 	if err != nil {
@@ -253,21 +254,23 @@ func (p *session) row(ctx context.Context, query string, args ...string) ([]stri
 
 const maxColumns = 8
 
-// signalSessions is the start of a query that terminates sessions and counts them. An SQL condition
-// completes it.
+// signalSessions is the prefix of a query that terminates sessions and counts them. Callers append
+// an SQL condition that selects the sessions.
 const signalSessions = `SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity
 	WHERE pid <> pg_backend_pid() AND `
 
 // terminateAbandoned terminates the other sessions with the given application_name, and waits until
-// they are gone. A former Raft leader left them behind, and they may still hold a lock. It skips
-// the sessions of roles whose privileges the login lacks, because any job can choose that name.
+// they are gone. Such sessions were left behind by a former Raft leader, and may still hold a lock.
+// Any job can also choose that application_name, so a session is terminated only if the logged-in
+// role has the privileges of the session's role.
 func (p *session) terminateAbandoned(ctx context.Context, name string) error {
 	return p.awaitNone(ctx, signalSessions+`application_name = $1 AND pg_has_role(session_user, usesysid, 'USAGE')`,
 		name)
 }
 
-// disconnect terminates the sessions of a role, and waits until they are gone. It uses the
-// privileges of the login, and if those are not enough, the privileges of the login's group.
+// disconnect terminates the sessions of a role, and waits until they are gone. It first tries as
+// the logged-in role. If that role lacks the privileges, it tries again as the role's group
+// (p.group).
 func (p *session) disconnect(ctx context.Context, role string) error {
 	err := p.awaitNone(ctx, signalSessions+`usename = $1`, role)
 	if !target.IsPermanent(err) || p.group == "" || p.pooler || p.exec(ctx, `SET ROLE `+quoteName(p.group)) != nil {

@@ -12,16 +12,16 @@ import (
 	"github.com/hizo/hizo/cluster/target"
 )
 
-// preflight checks the servers before a change. Stage and DryRun run the same checks, so a dry run
-// fails where a rotation would.
+// preflight holds the state of the checks that run before a password change. Stage and DryRun run
+// the same checks, so a dry run fails whenever Stage would.
 type preflight struct {
 	*call
 	found discovery // sessions on the servers in the "host" option
 	s     *session  // session on the primary
 	next  string    // the role that gets the new password
 
-	// proof is the time taken to verify a login. replay is the time that the standbys took to catch
-	// up with the primary.
+	// proof is how long it took to verify a login. replay is how long the standbys took to catch up
+	// with the primary.
 	proof, replay time.Duration
 	down          []server // the servers in the "host" option that are unreachable
 }
@@ -212,9 +212,9 @@ func (v *preflight) checkStandbys(ctx context.Context) error {
 	defer func(began time.Time) { v.replay = time.Since(began) }(time.Now())
 	for _, s := range slices.Concat(v.found.standbys, more.standbys, more.primaries) {
 		if s.pooler && v.s.user == v.next && v.companions == nil {
-			// The pooler's auth_file holds a SCRAM verifier, which a rollback can recreate only
-			// from the original salt. Saving that salt in the role's SQL comment (see roleNote)
-			// requires an administrator.
+			// PgBouncer's auth_file holds a copy of the role's SCRAM verifier. A rollback can
+			// recreate that verifier only if the original salt was saved in the role's SQL comment
+			// (see roleNote). Only an administrator can write that comment.
 			return v.Permanent("%s is a connection pooler, whose auth_file would not work again after a failed attempt: set option admin to another role", s.server)
 		}
 		err := retryWhileBehind(ctx, func() error {
@@ -320,9 +320,9 @@ func (v *preflight) namedStandbys(ctx context.Context) int {
 }
 
 // differencesQuery compares the roles $1 and $2 across all databases. It does not return the values
-// of settings, which could be secret. The `acts` column is the effective role, which determines
-// privileges and owns new objects. It comes from the `role` setting, and defaults to the login
-// role.
+// of settings, which could be secret. The `acts` column is the effective role: the role whose
+// privileges apply and that owns new objects. The effective role is the value of the `role` setting
+// if there is one, and otherwise the login role.
 const differencesQuery = `WITH two AS (
 		SELECT r.oid, r.rolconnlimit, coalesce((SELECT g.oid FROM pg_roles g WHERE 'role=' || g.rolname = ANY (r.rolconfig) AND pg_has_role(r.oid, g.oid, 'MEMBER')), r.oid) AS acts
 		FROM pg_roles r WHERE rolname IN ($1, $2)),

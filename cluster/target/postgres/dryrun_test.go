@@ -287,7 +287,8 @@ func TestPostgresHostList_Slow(t *testing.T) {
 	}
 	rejects("both take writes")
 
-	// A former primary is often fenced with a server-wide setting, which Hizo must not override.
+	// Operators often block writes to a former primary with a server-wide read-only setting. Hizo
+	// must not override that setting.
 	standby.Stop(t)
 	db.Exec(t, "ALTER SYSTEM SET default_transaction_read_only = on")
 	db.Stop(t)

@@ -7,15 +7,19 @@ import (
 	"github.com/hizo/hizo/cluster/target"
 )
 
-// Since PostgreSQL 16, only the creator of a role has ADMIN OPTION on it. If a rotation alternates
-// between two administrators of leases that do not act as one group, neither could revoke the
-// other's leases. So the old role passes its leases on when it is retired.
+// This file handles rotating an administrator that creates database users for leases. Since
+// PostgreSQL 16, only the creator of a role has ADMIN OPTION on it. If the rotation alternates
+// between two administrator roles that do not act as a shared group role, neither could drop the
+// users that the other created. So before the old role is retired, it grants ADMIN OPTION on its
+// users to the new role.
 
-// leaseUsers matches the names of the users of leases (see lease.Username).
+// leaseUsers matches the names of the database users that Hizo creates for leases (see
+// lease.Username).
 const leaseUsers = `^hizo_[a-z2-7]{26}$`
 
-// openRetiringAdmin logs in as the old role if it could have created users for leases. It returns
-// nil if it could not, or if the role can no longer log in. The caller must close the session.
+// openRetiringAdmin logs in as the role that is being retired, provided that this role may have
+// created database users for leases. Otherwise, or if the role can no longer log in, it returns a
+// nil session. The caller must close the session.
 func (c *call) openRetiringAdmin(ctx context.Context, s *session) (*session, error) {
 	if s.version() < 16 {
 		return nil, nil
@@ -33,12 +37,13 @@ func (c *call) openRetiringAdmin(ctx context.Context, s *session) (*session, err
 	return old, err
 }
 
-// leaseCallGrace is how long calls for leases may continue after their administrator is retired.
+// leaseCallGrace is how long a lease operation (creating, renewing or dropping a user) may keep
+// running after the administrator role that it uses has been retired.
 const leaseCallGrace = 3 * time.Second
 
-// endLeaseCalls waits for the calls for leases that run as the session's role. After leaseCallGrace
-// it terminates their sessions, because any holder of the old password can choose the same
-// application_name. It does nothing if p is nil.
+// endLeaseCalls waits for the lease operations that are running as the session's role. It
+// recognizes them by their application_name. Anyone with the old password can use that name too, so
+// after leaseCallGrace it terminates the remaining sessions. It does nothing if p is nil.
 func (p *session) endLeaseCalls(ctx context.Context) error {
 	if p == nil {
 		return nil
@@ -53,14 +58,15 @@ func (p *session) endLeaseCalls(ctx context.Context) error {
 	return p.awaitNone(ctx, signalSessions+calls, name)
 }
 
-// handOverLeases gives a role ADMIN OPTION on the users of leases that the session's role has
-// created. It does nothing if p is nil.
+// handOverLeases grants the role `to` ADMIN OPTION on the database users that the session's role
+// has created for leases. It does nothing if p is nil.
 func (p *session) handOverLeases(ctx context.Context, to string) error {
 	if p == nil {
 		return nil
 	}
 	for {
-		// Each role takes a lock, and the server's lock table is small, so grant in batches.
+		// Grant in batches, because GRANT takes one lock per role and the server's lock table is
+		// small.
 		row, err := p.row(ctx, `SELECT string_agg(rolname, ', ') FROM (SELECT r.rolname
 			FROM pg_auth_members m JOIN pg_roles r ON r.oid = m.roleid JOIN pg_roles me ON me.oid = m.member
 			WHERE me.rolname = session_user AND m.admin_option AND r.rolname ~ $1

@@ -78,7 +78,7 @@ func (f discovery) close() {
 	}
 }
 
-// firstPrimary returns the session at the first primary, and closes all others.
+// firstPrimary returns the session on the first primary, and closes all other sessions.
 func (f discovery) firstPrimary() (*session, error) {
 	if len(f.primaries) == 0 {
 		f.close()
@@ -104,8 +104,8 @@ func (f discovery) failure() error {
 	return f.Transient(nil, "%s is a read-only standby: add the primary to option host", f.standbys[0].server)
 }
 
-// CountReachable returns the number of servers that respond to the start of a login. Opening a TCP
-// connection would prove too little, because a server accepts connections while it is still
+// CountReachable returns the number of servers that respond when a login is started. A successful
+// TCP connection would not be enough, because a server accepts connections while it is still
 // starting up.
 func (rotator) CountReachable(ctx context.Context, config map[string]string) int {
 	c, _ := readOptions(config) // ignore invalid options here; the Fence step reports them
@@ -135,7 +135,8 @@ func (rotator) CountReachable(ctx context.Context, config map[string]string) int
 	return int(n.Load())
 }
 
-// errBehind marks the error of a standby or a pooler that does not have a change yet.
+// errBehind marks an error from a standby or a connection pooler that has not yet received a change
+// from the primary.
 var errBehind = errors.New("behind the primary")
 
 // retryWhileBehind retries f while it returns errBehind, for about 1.3 s in total. That is enough
@@ -179,8 +180,9 @@ func (c *call) forEachServer(f func(server) error) []error {
 // verifyLogin returns nil if a server accepts a password, even if a connection limit or a missing
 // privilege closes the session afterwards.
 func (c *call) verifyLogin(ctx context.Context, at server, l target.Login) error {
-	// Do not use the attempt's session name. openExclusive terminates all sessions with that name,
-	// and the administrator might lack the privilege to terminate this one.
+	// Use a different session name than the rest of the rotation (c.SessionName). openExclusive
+	// terminates all sessions with that name, and the administrator might lack the privilege to
+	// terminate this session.
 	s, err := openSession(ctx, c.Step, at, l, "hizo verify")
 	if errors.Is(err, errAuthenticated) {
 		return nil
@@ -193,15 +195,16 @@ func (c *call) verifyLogin(ctx context.Context, at server, l target.Login) error
 	// Send a query, because a connection pooler does not log in to PostgreSQL until the first
 	// query.
 	err = s.exec(ctx, `SELECT 1`)
-	// These errors come from the role's own timeouts, or from its isolation level at a standby.
+	// These errors do not mean that the password is wrong. They are caused by the role's own
+	// settings: a timeout, or an isolation level that a standby does not support.
 	if slices.Contains([]string{"57014", "57P05", "25P04", "0A000"}, sqlState(err)) {
 		return nil
 	}
 	return describeError(ctx, c.Step, at.Address, err, l.Username)
 }
 
-// verifyEverywhere checks a password at all servers. It returns ErrRejected only if the primary
-// rejects the password, because a standby may lag.
+// verifyEverywhere checks a password on all servers. It returns ErrRejected only if the primary
+// rejects the password. A rejection by a standby may just mean that the standby lags.
 func (c *call) verifyEverywhere(ctx context.Context, l target.Login) error {
 	primary := sync.OnceValues(func() (int, error) {
 		if len(c.hosts) == 1 {

@@ -31,7 +31,7 @@ type roleNote struct {
 	id         [saltIDLen]byte
 	mark       mark
 	iterations int // iteration count of the password that the attempt set
-	// restoreSalt is the salt of the old password. A rollback reuses the salt to recreate the
+	// restoreSalt is the salt of the old password. A rollback reuses this salt to recreate the
 	// original SCRAM verifier, so that a connection pooler's copy of the verifier keeps working.
 	restoreSalt scramSalt
 }
@@ -39,9 +39,9 @@ type roleNote struct {
 var noteLine = regexp.MustCompile(
 	`(?m)\n?^hizo: attempt=([0-9a-f]{24}) mark=([aur]) iterations=(\d{1,8}) back=(\d{1,8}):((?:[0-9a-f]{2})*) by=\S*`)
 
-// compareAttempt compares the note's rotation attempt with the given attempt. The result is
-// negative if the note is older or empty, 0 if the attempts are the same, and positive if the note
-// is newer.
+// compareAttempt compares the rotation ID recorded in the note with the given ID. The result is
+// negative if the note is empty or from an earlier rotation, 0 if it is from the same rotation, and
+// positive if it is from a later one.
 func (n roleNote) compareAttempt(attempt [16]byte) int {
 	if n.mark == markNone {
 		return -1
@@ -93,8 +93,9 @@ func (p *session) readRole(ctx context.Context, name string) (r roleState, err e
 	switch id, m := readSalt(r.salt.bytes); {
 	case id == r.id && m == r.mark:
 	case m != markNone && bytes.Compare(id[:], r.id[:]) >= 0:
-		// The note encoded in the salt is newer than the note in the SQL comment. Either the role
-		// set its own password, or the comment was replaced.
+		// A roleNote is stored both in the password's salt and in the role's SQL comment, and here
+		// the one in the salt is newer. Either the role set its own password, or the comment was
+		// replaced.
 		r.roleNote = roleNote{id: id, mark: m, iterations: r.salt.iterations}
 	case r.mark == markApplied:
 		r.roleNote = roleNote{} // the comment is stale: the password that Hizo set was later changed manually
@@ -112,7 +113,8 @@ type setting struct {
 	restoreSalt scramSalt    // see roleNote.restoreSalt
 }
 
-// salt returns the salt of the password that an attempt sets.
+// salt returns the SCRAM salt for the password in s. A rollback reuses the old salt if it is known.
+// Otherwise the salt encodes the rotation's ID (`attempt`) and s.mark.
 func (s setting) salt(attempt [16]byte, iterations int) scramSalt {
 	if s.mark == markUndone && len(s.restoreSalt.bytes) > 0 {
 		return s.restoreSalt

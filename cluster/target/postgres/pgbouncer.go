@@ -42,13 +42,13 @@ const (
 type companionRequest struct {
 	Role     string `json:"role"`
 	Verifier string `json:"verifier"` // the role's new SCRAM verifier; if empty, the request is a dry run
-	// Change is the rotation attempt's ID in hex, followed by a letter for the attempt's state (see
-	// the `mark` type). Later changes sort after earlier ones.
+	// Change identifies the password change, and later changes sort after earlier ones. It is the
+	// rotation's ID in hex, followed by one letter for the rotation's state (see the `mark` type).
 	Change string `json:"change"`
 }
 
-// publish sends a role's SCRAM verifier to all PgBouncer sidecars, even if some of them fail.
-// The note is the one that the change of the password returned.
+// publish sends a role's SCRAM verifier to all PgBouncer sidecars. If one sidecar fails, it still
+// tries the rest. The `note` argument is the result of the c.change call that set the password.
 func (c *call) publish(ctx context.Context, role string, s setting, note roleNote) (failed error) {
 	for _, at := range c.companions {
 		v, err := verifier(s.password, s.salt(c.Attempt.ID, note.iterations))
@@ -126,7 +126,7 @@ type Companion struct {
 	AuthFile, PIDFile string // PgBouncer's auth_file and pidfile
 	Roles             []string
 	Key               secret.Bytes // key that signs requests, at least CompanionKeySize bytes
-	// called after each update of AuthFile, with the error if the update failed
+	// Report is called after each attempt to update AuthFile. err is nil if the update succeeded.
 	Report func(role string, err error)
 
 	mu sync.Mutex // held while AuthFile is read and replaced

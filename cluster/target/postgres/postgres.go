@@ -72,8 +72,8 @@ func (rotator) Destinations(config map[string]string) []string {
 	return target.HostPorts(addressesOf(c.hosts), addressesOf(c.verifyAt), c.companions)
 }
 
-// Complete fills in default options. If an administrator is configured, the default mode is two
-// alternating roles. The user must name both roles, because a guessed name could overwrite the
+// Complete fills in default options. If an administrator is configured, the default mode alternates
+// between two roles. The user must name both roles. If Hizo guessed a name, it could overwrite the
 // password of an unrelated role.
 func (rotator) Complete(config map[string]string, _ target.Value) (map[string]string, error) {
 	if config["mode"] != "" || config[target.OptionAdmin] == "" {
@@ -142,15 +142,16 @@ func (rotator) Apply(ctx context.Context, a target.Attempt) error {
 	}
 	err = c.publish(ctx, c.New.Username, setting{mark: markApplied, password: c.New.Password}, note)
 	if c.Accounts == nil {
-		// PgBouncer may still have the old password, which no longer works in single-role mode.
-		// Make any error permanent, so that the rollback starts at once.
+		// The update of PgBouncer failed, so it may still have the old password. In single-role
+		// mode, that password no longer works. Mark the error as permanent, so that the rollback
+		// starts immediately.
 		return markError(err, target.ErrPermanent)
 	}
 	return err
 }
 
-// set applies the new password, unless the role was already changed by this rotation attempt or a
-// later one.
+// set applies the new password. It changes nothing if this rotation or a later one has already
+// changed the role.
 func (c *call) set(ctx context.Context, s *session) (roleNote, error) {
 	return c.change(ctx, s, c.New.Username, func(r roleState) (setting, error) {
 		if r.compareAttempt(c.Attempt.ID) >= 0 {
@@ -195,7 +196,8 @@ func (rotator) Retire(ctx context.Context, a target.Attempt) error {
 	end := setting{mark: markRetired, password: target.NewPassword(target.PasswordLength)}
 	note, err := c.change(ctx, s, c.Old.Username, func(r roleState) (setting, error) {
 		if r.compareAttempt(a.ID) >= 0 {
-			// this attempt has already retired the role, or a later attempt is using it again
+			// Change nothing: either this rotation has already retired the role, or a later
+			// rotation is using the role again.
 			return setting{}, nil
 		}
 		return end, nil
@@ -203,7 +205,9 @@ func (rotator) Retire(ctx context.Context, a target.Attempt) error {
 	if err != nil || note.compareAttempt(a.ID) > 0 {
 		return err
 	}
-	// A call that logged in just before the change may have created another user.
+	// A lease operation that logged in as the old role just before its password was revoked may
+	// still create a database user. Wait for such operations, and then hand their users over to the
+	// new role too.
 	if err := old.endLeaseCalls(ctx); err != nil {
 		return err
 	}
@@ -226,9 +230,10 @@ func (rotator) Retire(ctx context.Context, a target.Attempt) error {
 	return nil
 }
 
-// Fence terminates the attempt's sessions and rolls back its change. With one role, it restores the
-// old password. With two roles, it gives the new role a random password. It always marks the
-// attempt as abandoned in the role's note (see roleNote), so that a delayed Apply fails.
+// Fence terminates the rotation's sessions and rolls back its change. In single-role mode, it
+// restores the old password. In alternating mode, it gives the new role a random password. In both
+// modes it records in the role's roleNote that the rotation was aborted, so that a delayed Apply
+// fails.
 func (rotator) Fence(ctx context.Context, a target.Attempt) error {
 	c, err := beginCall(a, "fence")
 	if err != nil {
@@ -321,7 +326,7 @@ func (c *call) primary(ctx context.Context, name string) (*session, error) {
 	return c.find(ctx, c.hosts, false, name).firstPrimary()
 }
 
-// openExclusive logs in to the primary, and terminates the rotation attempt's other sessions. A
+// openExclusive logs in to the primary, and terminates all other sessions of this rotation. A
 // former Raft leader left those sessions behind, and they may still hold the lock on the role.
 func (c *call) openExclusive(ctx context.Context) (*session, error) {
 	s, err := c.primary(ctx, c.SessionName())

@@ -21,8 +21,8 @@ import (
 // These tests are about behavior that differs between versions. `make e2e SUITE=servers` runs them
 // on PostgreSQL 18 too.
 
-// newUser returns a user with a name like those of leases. Its administrator has the password
-// "admin".
+// newUser returns a target.User whose name has the format used for leases. The user's administrator
+// has the password "admin".
 func newUser(db *servertest.Postgres, admin string, options ...string) target.User {
 	return target.User{
 		Name: "hizo_" + strings.ToLower(rand.Text()), Password: targettest.Login("", "leased")["password"],
@@ -75,8 +75,9 @@ func TestPostgresPrivileges_Slow(t *testing.T) {
 
 const directGrants = `GRANT USAGE, CREATE ON SCHEMA public TO {{name}}; GRANT SELECT ON samples TO {{name}}`
 
-// Since PostgreSQL 16, only the creator of a role can alter it (seen on 18.6; "Role Attributes" in
-// the manual). In all versions, only the grantor can revoke a privilege ("REVOKE").
+// Two administrators can manage each other's lease users by acting as a shared group role. Since
+// PostgreSQL 16, only the creator of a role can alter it (observed on 18.6; "Role Attributes" in
+// the manual). In all versions, only the grantor can revoke a privilege ("REVOKE" in the manual).
 func testAdminGroup(t *testing.T, db *servertest.Postgres) {
 	db.Exec(t, `CREATE ROLE aloof LOGIN NOINHERIT PASSWORD 'admin' IN ROLE hizo_leases;
 		ALTER ROLE aloof SET role = hizo_leases`)
@@ -90,8 +91,8 @@ func testAdminGroup(t *testing.T, db *servertest.Postgres) {
 	}
 }
 
-// On PostgreSQL 18.6, a role with CREATEROLE cannot disable the users that another such role has
-// created (SQLSTATE 42501). On 15 it can.
+// On PostgreSQL 18.6, a role with CREATEROLE cannot disable users that were created by a different
+// role with CREATEROLE (SQLSTATE 42501). PostgreSQL 15 allows it.
 func testAlternatingAdmins(t *testing.T, db *servertest.Postgres) {
 	servertest.ServersSuite(t)
 	a, named := pgAttempt(t, db, "alternating", `ALTER ROLE $a CREATEROLE; ALTER ROLE $b CREATEROLE;
@@ -114,8 +115,9 @@ func testAlternatingAdmins(t *testing.T, db *servertest.Postgres) {
 	}
 }
 
-// Any session can choose the application_name of a call for a lease (PostgreSQL 18.6, "Error
-// Reporting and Logging"). That must not keep the old password valid.
+// Any session can pose as one of Hizo's lease operations by choosing the same application_name
+// (PostgreSQL 18.6 manual, "Error Reporting and Logging"). Such a session must not prevent the old
+// password from being revoked.
 func testResistingAdmin(t *testing.T, db *servertest.Postgres) {
 	if db.Version(t) < 16 {
 		t.Skip("needs PostgreSQL 16: run make e2e SUITE=servers")
@@ -134,8 +136,9 @@ func testResistingAdmin(t *testing.T, db *servertest.Postgres) {
 	}
 }
 
-// Any role can choose its application_name, take advisory locks, and lock its own catalog row by
-// changing its password (PostgreSQL 15 and 18.6; "ALTER ROLE", "Advisory Lock Functions").
+// A job must not be able to prevent its user from being dropped. Any role can choose its
+// application_name, take advisory locks, and lock its own catalog row by changing its password
+// (PostgreSQL 15 and 18.6 manuals, "ALTER ROLE" and "Advisory Lock Functions").
 func testResistingJob(t *testing.T, db *servertest.Postgres) {
 	for _, statements := range []string{
 		`SET application_name = 'hizo/NAME'`, `SELECT pg_advisory_lock(hashtextextended('hizo/NAME', 0))`,
@@ -147,9 +150,10 @@ func testResistingJob(t *testing.T, db *servertest.Postgres) {
 	}
 }
 
-// Of two transactions that grant privileges on one object, PostgreSQL 15 and 18.6 fail the later
-// one with "tuple concurrently updated" (SQLSTATE XX000). Rows of pg_database are shared between
-// databases, but advisory locks are not.
+// If two concurrent transactions grant privileges on the same object, PostgreSQL 15 and 18.6 fail
+// the later one with "tuple concurrently updated" (SQLSTATE XX000). An advisory lock cannot always
+// prevent this: it applies to one database, but the rows of pg_database are shared by all
+// databases.
 func testConcurrentGrants(t *testing.T, db *servertest.Postgres) {
 	servertest.ServersSuite(t)
 	db.Exec(t, `CREATE DATABASE second`, `GRANT CONNECT ON DATABASE second TO hizo_leases WITH GRANT OPTION`)
@@ -167,8 +171,9 @@ func testConcurrentGrants(t *testing.T, db *servertest.Postgres) {
 	jobs.Wait()
 }
 
-// A missing privilege otherwise shows only when a job starts or ends. The cases are from PostgreSQL
-// 15 and 18.6. A GRANT without the grant option can succeed with only a warning ("GRANT", Notes).
+// The dry run must detect a missing privilege, which would otherwise go unnoticed until a job
+// starts or ends. The cases were observed on PostgreSQL 15 and 18.6. A GRANT without the grant
+// option can succeed with only a warning (manual, "GRANT", Notes).
 func testUsersDryRun(t *testing.T, db *servertest.Postgres) {
 	servertest.ServersSuite(t)
 	db.Exec(t, `CREATE ROLE team; CREATE TABLE hidden (); CREATE ROLE plain LOGIN PASSWORD 'admin';
@@ -211,8 +216,9 @@ func testUsersDryRun(t *testing.T, db *servertest.Postgres) {
 	}
 }
 
-// Settings of a role or a database apply to all their sessions (PostgreSQL 15 and 18.6, "ALTER
-// ROLE"). A read-only default also broke another rotator: zalando/postgres-operator#2183.
+// The settings of a role or a database apply to all of its sessions, including Hizo's (PostgreSQL
+// 15 and 18.6 manuals, "ALTER ROLE"). For example, a read-only default broke password rotation in
+// another project: zalando/postgres-operator#2183.
 func testSettings(t *testing.T, db *servertest.Postgres) {
 	servertest.ServersSuite(t)
 	settings := []string{
@@ -227,7 +233,8 @@ func testSettings(t *testing.T, db *servertest.Postgres) {
 	setAll := func(object, more string) string {
 		return `ALTER ` + object + ` SET ` + strings.Join(append(settings, more), `; ALTER `+object+` SET `) + `;`
 	}
-	// No session gets both of these: together, they can end it before its first statement is done.
+	// The test never applies these two settings to the same session. Together, they can terminate a
+	// session before its first statement completes.
 	const timeout, exit = `statement_timeout = 1`, `exit_on_error = on`
 	db.Exec(t, `CREATE DATABASE tuned`, setAll(`DATABASE tuned`, exit))
 	for _, c := range []struct {
@@ -251,7 +258,8 @@ func testSettings(t *testing.T, db *servertest.Postgres) {
 			if c.own {
 				return
 			}
-			// The statement fails unless the transaction is durable and has the search_path.
+			// The "creation" statement divides by zero if synchronous_commit is off or if the
+			// search_path lacks the public schema.
 			u := newUser(db, named("$r"), "database", c.database, "creation",
 				`SELECT 1 / (current_setting('synchronous_commit') <> 'off'
 					AND 'public' = ANY (current_schemas(false)))::int`)
@@ -266,8 +274,9 @@ func testSettings(t *testing.T, db *servertest.Postgres) {
 	}
 }
 
-// Since PostgreSQL 16, scram_iterations sets the cost of new verifiers, but the server stores a
-// verifier from a client as it is (seen on 18.6; "Connections and Authentication").
+// Since PostgreSQL 16, scram_iterations sets the iteration count of the SCRAM verifiers that the
+// server computes. The server does not apply it to a verifier that a client supplies (observed on
+// 18.6; "Connections and Authentication" in the manual).
 func testIterations(t *testing.T, db *servertest.Postgres) {
 	if db.Version(t) < 16 {
 		t.Skip("needs PostgreSQL 16: run make e2e SUITE=servers")
@@ -291,8 +300,9 @@ func testIterations(t *testing.T, db *servertest.Postgres) {
 	}
 }
 
-// GRANT … WITH ADMIN OPTION also passes on a role's privileges (PostgreSQL 15 and 18.6, "GRANT").
-// The documented grant must not.
+// GRANT … WITH ADMIN OPTION also gives the grantee the role's privileges (PostgreSQL 15 and 18.6
+// manuals, "GRANT"). The grant that Hizo's documentation recommends must not give the administrator
+// access to the role's data.
 func testRotatorReadsNoData(t *testing.T, db *servertest.Postgres) {
 	_, named := pgAttempt(t, db, "alternating", `GRANT SELECT ON samples TO $a`)
 	if got := db.Query(t, named(`SELECT has_table_privilege('$r', 'samples', 'SELECT')`)); got[0] != "f" {
@@ -300,7 +310,8 @@ func testRotatorReadsNoData(t *testing.T, db *servertest.Postgres) {
 	}
 }
 
-// A failure of the proxy says nothing about a standby, which may have sessions or an old password.
+// If the forward proxy fails, a standby behind it may still be running, with open sessions or an
+// old password. The standby must not be skipped as if it were down.
 func TestPostgresStandbyBehindFailedProxy(t *testing.T) {
 	servertest.ServersSuite(t)
 	db := servertest.StartPostgres(t)

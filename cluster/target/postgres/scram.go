@@ -36,8 +36,8 @@ import (
 //   - one byte for the attempt's state (see the `mark` type)
 //   - a checksum: the first 3 bytes of the SHA-256 of a fixed label and the preceding 13 bytes
 
-// Limits of the PBKDF2 iteration count. The minimum is PostgreSQL's default, and the maximum is the
-// most with which the driver logs in.
+// Limits of the PBKDF2 iteration count. The minimum is PostgreSQL's default. The maximum is the
+// highest count that the driver accepts during a login.
 const minIterations, maxIterations = 4096, 10_000_000
 
 // scramSalt holds the public parameters of a verifier.
@@ -46,15 +46,16 @@ type scramSalt struct {
 	iterations int
 }
 
-// iterations returns the iteration count for new passwords: the setting scram_iterations, which
-// servers report since PostgreSQL 16, within the limits.
+// iterations returns the PBKDF2 iteration count for new passwords. It is the server's
+// scram_iterations setting (reported since PostgreSQL 16), clamped to [minIterations,
+// maxIterations].
 func (p *session) iterations() int {
 	n, _ := strconv.Atoi(p.conn.ParameterStatus("scram_iterations"))
 	return min(max(n, minIterations), maxIterations)
 }
 
-// mark records what a rotation attempt last did to a role's password. The mark is encoded in the
-// password's salt.
+// mark records what a rotation last did to a role's password. The mark is encoded in the password's
+// salt.
 type mark byte
 
 const (
@@ -91,7 +92,8 @@ func readSalt(salt []byte) (id [saltIDLen]byte, m mark) {
 func verifier(password secret.Bytes, salt scramSalt) (string, error) {
 	iterations := min(max(salt.iterations, 1), maxIterations)
 	text := string(password.Reveal())
-	// If SASLprep (RFC 4013) rejects a password, PostgreSQL and pgx use it unmodified.
+	// Normalize the password with SASLprep (RFC 4013). If that fails, use the password unmodified,
+	// as PostgreSQL and pgx do.
 	if prepared, err := precis.OpaqueString.String(text); err == nil {
 		text = prepared
 	}

@@ -9,8 +9,8 @@ import (
 // ALTER ROLE … SET and ALTER DATABASE … SET also apply to Hizo's sessions. This file overrides
 // every setting that could make a change fail, get lost, or run another role's code.
 
-// pinSearchPath keeps a role that can create functions from tricking the administrator into running
-// them.
+// pinSearchPath restricts the search_path to system schemas. Otherwise a role that can create
+// functions could trick the administrator into running them.
 const pinSearchPath = `search_path = pg_catalog, pg_temp`
 
 // beginWrite starts a transaction with server-side timeouts. If a Hizo node hangs, PostgreSQL
@@ -21,8 +21,9 @@ const beginWrite = `BEGIN ISOLATION LEVEL READ COMMITTED, READ WRITE; SET LOCAL 
 // identity describes the server at the other end of a session.
 type identity struct {
 	pooler, recovering bool
-	// readOnly is true for a standby, and for a server whose own configuration makes it read-only,
-	// which is a common way to fence a former primary. It ignores settings of roles and databases.
+	// readOnly is true for a standby, and for a server that is configured as read-only server-wide.
+	// Operators often use that configuration to block writes to a former primary. Read-only
+	// settings of individual roles and databases do not affect this field.
 	readOnly bool
 	started  string // server start time in microseconds, used to tell servers apart
 	group    string // the login's `role` setting, if any; see session.actingRole
@@ -35,8 +36,9 @@ func (p *session) version() int {
 	return n
 }
 
-// prepare overrides the session's settings, and fills in its identity. At a connection pooler it
-// rolls the settings back, because they would leak into the sessions of other clients.
+// prepare overrides the session's settings, and fills in p.identity. If the server turns out to be
+// a connection pooler, prepare rolls the settings back, because they would leak into the sessions
+// of other clients.
 func (p *session) prepare(ctx context.Context) error {
 	settings := `BEGIN ISOLATION LEVEL READ COMMITTED; SET statement_timeout = 0;
 		SET idle_in_transaction_session_timeout = '10s'; SET lock_timeout = '5s'; SET exit_on_error = off;
@@ -78,9 +80,10 @@ func (p *session) prepare(ctx context.Context) error {
 	return describeError(ctx, p.Step, p.server.Address, p.exec(ctx, end), p.user)
 }
 
-// actingRole returns the role as which the session should create or change the given role.
-// Administrators share the roles that they manage by acting as one group (ALTER ROLE … SET role).
-// So the result is that group if the group is allowed to make the change, and otherwise the login.
+// actingRole returns the role that the session must switch to in order to create or change `role`.
+// Several administrators can manage the same roles by acting as a shared group role (ALTER ROLE …
+// SET role). actingRole returns that group if it is allowed to make the change, and otherwise the
+// logged-in role.
 func (p *session) actingRole(ctx context.Context, role string) (string, error) {
 	if p.group == "" || role == p.user {
 		return p.user, nil
@@ -94,8 +97,8 @@ func (p *session) actingRole(ctx context.Context, role string) (string, error) {
 	return p.group, nil
 }
 
-// transact runs f in a transaction, as the actingRole for the given role. It commits unless f
-// returns an error. Errors of the server are returned as they are.
+// transact runs f in a transaction, after switching to the role that actingRole returns for `role`.
+// It commits if f returns nil. Server errors are returned unchanged.
 func (p *session) transact(ctx context.Context, role string, f func() error) error {
 	err := p.exec(ctx, beginWrite)
 	if err == nil && p.group != "" {

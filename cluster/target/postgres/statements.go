@@ -17,12 +17,13 @@ import (
 
 // changePrivileges runs f in a transaction that holds the lock for the lease's user.
 //
-// All privileges on an object are stored in one catalog row, and PostgreSQL fails the later of two
-// transactions that change it. So the transactions of all leases queue at one advisory lock. One
-// that conflicts anyway, for example with a migration, is repeated. Any role can take an advisory
-// lock, so a transaction that has waited for too long continues without the queue.
+// PostgreSQL stores all privileges on an object in one catalog row, and fails the later of two
+// concurrent transactions that change that row. To avoid this, the transactions of all leases are
+// serialized by one advisory lock. A transaction that still conflicts, for example with a schema
+// migration, is retried. Any role could hold the advisory lock, so a transaction that waits too
+// long for it continues without it.
 //
-// If conflicts last until ctx ends, the error wraps target.ErrBusy.
+// If the conflicts last until ctx is done, the error wraps target.ErrBusy.
 func (c *userCall) changePrivileges(ctx context.Context, s *session, f func() error) error {
 	for queue, conflicted := true, false; ; conflicted = true {
 		err := s.transact(ctx, c.User.Name, func() error {
@@ -65,8 +66,8 @@ func isConflict(err error) bool {
 	return e.Code == "XX000" && strings.HasPrefix(e.Message, "tuple concurrently ") // never translated
 }
 
-// These patterns extract an object's name from a message of the server. They match only plain
-// identifiers, so that no other text of the server reaches an error.
+// These patterns extract an object's name from a server error message. They match only plain
+// identifiers, so that no other server-supplied text ends up in Hizo's errors.
 var (
 	deniedRole = regexp.MustCompile(
 		`^(?:permission denied to (?:grant|revoke)|must have admin option on) role "([\w-]{1,63})"$`)
@@ -74,12 +75,14 @@ var (
 	notGranted   = regexp.MustCompile(`"([\w-]{1,63})"`)
 )
 
-// runOption runs the statements of the named option. Names in them are resolved with the
-// administrator's own search_path. If the server rejects a statement, the error names the option
-// and, if possible, the missing privilege.
+// runOption runs the SQL statements that are configured in the named option. They run with the
+// administrator's default search_path. If the server rejects a statement, the error names the
+// option and, if possible, the missing privilege.
 func (c *userCall) runOption(ctx context.Context, s *session, option, statements string) error {
 	err := s.exec(ctx, `SET LOCAL search_path TO DEFAULT; `+c.fill(statements)+"\n; SET LOCAL "+pinSearchPath)
-	// These SQLSTATE classes blame the connection, resources, an operator or the system.
+	// Return errors that the statements did not cause unchanged. The SQLSTATE classes below stand
+	// for a connection failure, a lack of resources, an operator's intervention, or a system or
+	// internal error.
 	code := sqlState(err)
 	if code == "" || isConflict(err) || slices.Contains([]string{"08", "53", "57", "58", "XX"}, code[:2]) {
 		return err
@@ -97,7 +100,8 @@ func (c *userCall) runOption(ctx context.Context, s *session, option, statements
 	return c.Permanent("the server rejects a statement of option %s (SQLSTATE %s)%s", option, code, needs)
 }
 
-// errRollBack ends the transaction of a successful dry run.
+// errRollBack is returned at the end of a successful dry run, so that its transaction is rolled
+// back.
 var errRollBack = errors.New("the dry run is over")
 
 // DryRun creates and drops the user in one transaction, and rolls it back.
@@ -108,7 +112,8 @@ func (users) DryRun(ctx context.Context, u target.User) error {
 	}
 	defer s.close()
 	var ineffective error
-	// Without the grant option, GRANT only warns if the administrator has any other privilege.
+	// Watch for warnings, because a GRANT can have no effect without failing. That happens if the
+	// administrator lacks the grant option but has some other privilege on the object.
 	s.onNotice = func(n *pgconn.Notice) {
 		m := notGranted.FindStringSubmatch(n.Message)
 		if n.Code != "01007" || m == nil || target.IsPermanent(ineffective) {
@@ -116,7 +121,9 @@ func (users) DryRun(ctx context.Context, u target.User) error {
 		}
 		ineffective = c.Transient(nil, "a GRANT of option creation has no effect: "+
 			"the administrator needs privileges WITH GRANT OPTION on %s", m[1])
-		// GRANT … ON ALL TABLES also covers tables that users do not need, so only warn of those.
+		// Treat the warning as a permanent error only if the "creation" option names the object
+		// explicitly. GRANT … ON ALL TABLES also covers tables that the users do not need, so for
+		// other objects it stays a warning.
 		if strings.Contains(strings.ToLower(c.creation), strings.ToLower(m[1])) {
 			ineffective = markError(ineffective, target.ErrPermanent)
 		}
@@ -132,7 +139,8 @@ func (users) DryRun(ctx context.Context, u target.User) error {
 			return err
 		}
 		c.Name = "drop"
-		// The statements of option creation may have switched to another role.
+		// Set the role again, because the statements of the "creation" option may have switched to
+		// another role.
 		err = s.exec(ctx, `SET LOCAL ROLE `+quoteName(actor)+`; `+c.joinUser(s)+c.fill(`; ALTER ROLE {{name}} NOLOGIN`))
 		if sqlState(err) == "0LP01" {
 			return c.Permanent("option creation cannot make a user a member of the administrator")

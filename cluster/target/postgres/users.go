@@ -182,15 +182,17 @@ func (c *userCall) finishDrop(ctx context.Context, found discovery, holders []*s
 	return nil
 }
 
-// disableRole sets NOLOGIN for the role, and terminates its sessions. Nothing that the role's
-// sessions do may prevent that, so NOLOGIN has its own transaction, which takes no advisory lock.
+// disableRole sets NOLOGIN for the role, and terminates its sessions. The role's own sessions must
+// not be able to block this, and they can hold advisory locks. So NOLOGIN is set in a separate
+// transaction that takes no advisory lock.
 func (c *userCall) disableRole(ctx context.Context, s *session) (exists bool, err error) {
 	name := c.User.Name
 	if err := s.terminateAbandoned(ctx, c.SessionName()); err != nil {
 		return false, err
 	}
 	if exists, _, err = s.role(ctx, name); err == nil && !exists {
-		// The lock waits for another administrator's session that is still creating the role.
+		// Take the role's lock before checking again, in case another administrator's session is
+		// still creating the role.
 		err = s.withRoleLock(ctx, name, func() (err error) {
 			exists, _, err = s.role(ctx, name)
 			return err
@@ -199,8 +201,8 @@ func (c *userCall) disableRole(ctx context.Context, s *session) (exists bool, er
 	if err != nil || !exists {
 		return false, describeError(ctx, c.Step, s.server.Address, err, name)
 	}
-	// A session could block ALTER ROLE with an uncommitted change of its own password, so terminate
-	// the sessions before it, too.
+	// Terminate the role's sessions before ALTER ROLE as well as after it. A session could
+	// otherwise block ALTER ROLE by leaving a change of its own password uncommitted.
 	joined := s.transact(ctx, name, func() error {
 		if err := s.exec(ctx, c.joinUser(s)); err != nil {
 			return err
@@ -221,8 +223,9 @@ func (c *userCall) disableRole(ctx context.Context, s *session) (exists bool, er
 	return true, s.disconnect(ctx, name)
 }
 
-// joinUser returns the statement that gives the administrator the privileges of the lease's user.
-// Without them, only a superuser could terminate the user's sessions and reassign its objects.
+// joinUser returns the statement that makes the administrator a member of the lease's role, so that
+// it inherits that role's privileges. An administrator that is not a superuser needs them to
+// terminate the role's sessions and reassign its objects.
 func (c *userCall) joinUser(s *session) string {
 	if s.version() >= 16 {
 		return c.fill(`GRANT {{name}} TO CURRENT_USER WITH INHERIT TRUE`)

@@ -90,8 +90,9 @@ func (rotator) call(ctx context.Context, name string, a target.Attempt, f func(*
 	return f(c)
 }
 
-// findHung marks the nodes in option host that do not respond in time (see target.Step.VisitAll).
-// They count as down. If no node responds in time, they may all be slow, so none is marked.
+// findHung sets c.hung for each node in the "host" option that does not respond in time (see
+// target.Step.VisitAll). Such nodes are treated as down. If no node responds in time, findHung
+// marks none, because they may all just be slow.
 func (c *call) findHung(ctx context.Context) {
 	c.hung = make([]bool, len(c.nodes))
 	if len(c.hosts) < 2 {
@@ -311,7 +312,8 @@ func (c *call) send(ctx context.Context, as target.Login, method, path string, b
 	return response, err
 }
 
-// Patterns of 401 responses that RabbitMQ sends only if the password is correct.
+// Patterns of the 401 responses that RabbitMQ sends when the password is correct but the user is
+// denied access for another reason.
 const (
 	responseNoTag    = "401 /reason=Not management user"
 	responseLoopback = "401 /reason=User can only log in via localhost"
@@ -351,8 +353,9 @@ func (c *call) Revoke(ctx context.Context, v target.Value) error {
 	return c.setHash(ctx, c.LoginOf(v).Username, "")
 }
 
-// setHash sets a user's password hash. It reads the user first, because the PUT request would
-// otherwise clear the user's tags, or create a missing user without permissions.
+// setHash sets a user's password hash with a PUT request. It first reads the user, for two reasons:
+// the PUT must repeat the user's tags or they are cleared, and a PUT for a missing user would
+// create that user without permissions.
 func (c *call) setHash(ctx context.Context, username, hash string) error {
 	user, err := c.adminRequest(ctx, http.MethodGet, "/api/users/NAME", username, nil)
 	if err != nil {

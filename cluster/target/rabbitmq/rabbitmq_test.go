@@ -12,8 +12,8 @@ import (
 	"github.com/hizo/hizo/cluster/target/targettest"
 )
 
-// The kernel completes TCP handshakes for a frozen process (listen(2)). Such a node counts as down.
-// The tests with real nodes are in package rotate.
+// A frozen node must be treated as down, even though the kernel still completes TCP handshakes for
+// it (listen(2)). The tests with real nodes are in package rotate.
 func TestFrozenHostIsSkipped(t *testing.T) {
 	frozen, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {

@@ -105,8 +105,8 @@ func (rotator) Retire(ctx context.Context, a target.Attempt) error {
 	})
 }
 
-// Fence rolls the attempt back: it kills the attempt's connections and removes the new password. It
-// keeps the new password if the old one is invalid, to avoid locking the account out.
+// Fence rolls back the rotation: it kills the rotation's connections and removes the new password.
+// If the old password is invalid, it keeps the new one to avoid locking the account out.
 func (rotator) Fence(ctx context.Context, a target.Attempt) error {
 	c, err := beginCall(a, "fence")
 	if err != nil {
@@ -116,9 +116,9 @@ func (rotator) Fence(ctx context.Context, a target.Attempt) error {
 	defer g.close()
 	err = g.each(func(s *node) error {
 		err := c.fence(ctx, s)
-		// Apply and the rollback can fail for the same permanent reason, such as a missing
-		// privilege. If the server rejects the new password, there is nothing to undo, so ignore
-		// the error.
+		// The rollback may have failed for the same permanent reason as Apply, such as a missing
+		// privilege. If the server rejects the new password, Apply had no effect and there is
+		// nothing to undo, so ignore the error.
 		if errors.Is(err, target.ErrPermanent) && target.IsRejected(c.login(ctx, s, c.New)) {
 			return nil
 		}
@@ -198,9 +198,9 @@ func (c *call) verifyLogin(ctx context.Context, g *group, l target.Login) error 
 	return nil
 }
 
-// verifyLoginAt checks that the credentials work on one server. It returns an error without logging
-// in if the user is disabled or has the nopass flag. A login would prove nothing in those cases: a
-// disabled user always gets WRONGPASS, and a nopass user accepts any password.
+// verifyLoginAt checks that the credentials work on one server. If the user is disabled or has the
+// nopass flag, it returns an error without logging in. A login would not test the password in those
+// cases: a disabled user always gets WRONGPASS, and a nopass user accepts any password.
 func (c *call) verifyLoginAt(ctx context.Context, s *node, l target.Login) error {
 	switch {
 	case slices.Contains(s.account.flags, "off"):
@@ -225,8 +225,9 @@ func (c *call) login(ctx context.Context, s *node, l target.Login) error {
 	return err
 }
 
-// add adds a password to an account. It saves the server's accounts even if nothing changed,
-// because an earlier call may have been interrupted before saving.
+// add adds a password to an account, and then persists the server's ACL. It persists the ACL even
+// if the account already had the password, because an earlier call may have been interrupted
+// between the two steps.
 func (c *call) add(ctx context.Context, s *node, l target.Login) error {
 	if !s.account.admits(l) {
 		if _, err := s.do(ctx, l.Username, "ACL", "SETUSER", l.Username, "#"+hashPassword(l.Password)); err != nil {
@@ -238,9 +239,9 @@ func (c *call) add(ctx context.Context, s *node, l target.Login) error {
 
 func (c *call) remove(ctx context.Context, s *node, l target.Login) error {
 	if s.account.admits(l) {
-		// Removing a missing password is an error in Redis. The password may already be gone if two
-		// addresses lead to the same server. So add (#) and remove (!) the password in one atomic
-		// command, which is idempotent.
+		// Redis returns an error when asked to remove a password that the user does not have. The
+		// password may already be gone if two addresses lead to the same server. To make the
+		// removal idempotent, add (#) and remove (!) the password in one atomic command.
 		hash := hashPassword(l.Password)
 		if _, err := s.do(ctx, l.Username, "ACL", "SETUSER", l.Username, "#"+hash, "!"+hash); err != nil {
 			return err

@@ -51,13 +51,15 @@ func TestOptions(t *testing.T) {
 	}
 }
 
-// Servers do not replicate users. A user's permissions include its selectors (Redis 7.0) and its
-// databases (Valkey 9.1.0), which ACL GETUSER reports in fields of their own.
+// Redis servers do not replicate users, so the dry run compares a user's permissions between
+// servers. The comparison must include selectors (Redis 7.0) and databases (Valkey 9.1.0), which
+// ACL GETUSER reports in separate fields.
 func TestDryRunComparesAllPermissions(t *testing.T) {
 	t.Parallel()
 	first, second := servertest.StartRedis(t), servertest.StartRedis(t)
 	rules := []string{"+get", "(+set ~iris:*)"}
-	// The administrator's own list of databases must not get in the way.
+	// Restrict the administrator to one database, if the server supports that. The dry run must
+	// still work.
 	if first.Try(first.User, first.Password, "ACL", "SETUSER", first.User, "db=3") == nil {
 		rules = append(rules, "db=1")
 	}

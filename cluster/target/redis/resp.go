@@ -15,8 +15,9 @@ import (
 	"github.com/hizo/hizo/transport/outbound"
 )
 
-// This file speaks RESP2 (https://redis.io/docs/latest/develop/reference/protocol-spec/), with
-// limits on each reply. The connection type of redigo has no such limits.
+// This file implements the RESP2 protocol
+// (https://redis.io/docs/latest/develop/reference/protocol-spec/), with size limits on each reply.
+// redigo's connection type is not used because it has no such limits.
 
 const (
 	maxReply    = 2 << 20 // memory for one reply, in bytes

@@ -199,8 +199,8 @@ func (r serverOptions) ignores(a target.Address) bool {
 
 // resolveTrusted checks that it is safe to send the administrator's password to a discovered
 // address, and returns the address to connect to. The check is needed because a replica can
-// announce any address. If the check relied on DNS, the result holds the resolved IP address, so a
-// second lookup cannot redirect the connection.
+// announce any address. If the check relied on DNS, the result holds the resolved IP address.
+// Resolving the name again could yield a different, untrusted address.
 func (r serverOptions) resolveTrusted(ctx context.Context, s target.Step, a target.Address) (target.Address, error) {
 	ips, err := net.DefaultResolver.LookupNetIP(ctx, "ip", a.Host)
 	if err != nil {

@@ -62,8 +62,8 @@ func beginUserCall(ctx context.Context, u target.User, name string) (*userCall, 
 
 // change runs one ACL command for the lease's user, and then persists the server's ACL.
 func (c *userCall) change(ctx context.Context, s *node, args ...any) error {
-	// Kill any connection that a former Raft leader left behind under this session name. Do so
-	// before SETNAME, or the current connection would be killed too.
+	// Kill any connection with this session name that a former Raft leader left behind. This must
+	// happen before SETNAME gives the current connection the same name.
 	if err := s.kill(ctx, c.SessionName()); err != nil {
 		return err
 	}

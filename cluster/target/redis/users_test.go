@@ -34,8 +34,9 @@ func TestRedisUsers(t *testing.T) {
 	})
 }
 
-// Redis 7.0 and Valkey 9.1 check an administrator's ACL only when it runs a command, and reject
-// unknown command names in rules ("ACL SETUSER" in their manuals).
+// Redis 7.0 and Valkey 9.1 detect two kinds of mistakes only when a command runs: a permission that
+// the administrator lacks, and an unknown command name in the rules ("ACL SETUSER" in their
+// manuals). The dry run must find both.
 func TestRedisUsersDryRun(t *testing.T) {
 	t.Parallel()
 	db := servertest.StartRedis(t)

@@ -178,8 +178,8 @@ func (c *call) delete(ctx context.Context, id string) error {
 	return nil
 }
 
-// verifyKeyAt returns nil if an endpoint accepts a key. An AccessDenied response counts as
-// accepted, because the server checks permissions only after it has verified the signature.
+// verifyKeyAt returns nil if an endpoint accepts a key. An AccessDenied response also shows that
+// the key is valid, because the server checks permissions only after it has verified the signature.
 func (c *call) verifyKeyAt(ctx context.Context, endpoint *url.URL, key target.Login) error {
 	if a, err := c.send(ctx, endpoint, key, nil); a.Code != "AccessDenied" {
 		return err
@@ -197,8 +197,8 @@ func (c *call) verifyKey(ctx context.Context, key target.Login) error {
 	return nil
 }
 
-// checkRejectsUnknownKey returns nil if the endpoint rejects a made-up key. An endpoint that
-// accepts any key cannot be used to verify keys.
+// checkRejectsUnknownKey checks that the endpoint rejects a nonexistent key. An endpoint that
+// accepts every key cannot be used to verify keys.
 func (c *call) checkRejectsUnknownKey(ctx context.Context, endpoint *url.URL) error {
 	err := c.verifyKeyAt(ctx, endpoint, target.Login{
 		Username: "AKIA0HIZO0NO0KEY0000", Password: target.NewPassword(40),

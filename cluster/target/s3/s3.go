@@ -142,8 +142,8 @@ func (c *call) plan(ctx context.Context) (obsolete []string, now time.Time, err 
 		return nil, now, err
 	}
 	if c.Name == "stage" && tag.attempt > c.attempt() {
-		// Ignore a progress tag written by a later rotation attempt, because that attempt's key may
-		// be in use.
+		// The IAM user's progress tag (see tagName) was written by a later rotation. Ignore the
+		// tag, so that the key it names is not deleted: that key may be in use.
 		tag = progressTag{}
 	}
 	var other accessKey
@@ -204,9 +204,9 @@ func (t rotator) Stage(ctx context.Context, a target.Attempt) (target.Value, err
 	return v, nil
 }
 
-// create creates an access key. It updates the progress tag (see tagName) before and after the
-// request. An error from the second update is ignored, because failing at that point would lose the
-// new key.
+// create creates an access key. Before and after the request, it records its progress in a tag on
+// the IAM user (see tagName). If the second tag update fails, create ignores the error, because
+// returning it would lose the new key.
 func (c *call) create(ctx context.Context, now time.Time) (accessKey, error) {
 	if err := c.writeTag(ctx, "asked", strconv.FormatInt(now.Unix(), 10)); err != nil {
 		return accessKey{}, err
@@ -226,9 +226,10 @@ func (c *call) create(ctx context.Context, now time.Time) (accessKey, error) {
 	return response.Made, err
 }
 
-// Apply only removes the new key's ID from the progress tag (see tagName), because the key is
-// already valid. A later Stage may delete any key that the tag still names, even if jobs use that
-// key. This could happen after Hizo is restored from an older backup.
+// Apply removes the new key's ID from the IAM user's progress tag (see tagName). The key itself is
+// already valid. The removal matters because a later Stage treats a key that the tag names as
+// abandoned, and may delete it even if jobs use it. That could happen after Hizo is restored from
+// an older backup.
 func (t rotator) Apply(ctx context.Context, a target.Attempt) error {
 	c, err := t.begin(a, "apply")
 	if err != nil {

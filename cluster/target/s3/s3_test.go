@@ -127,8 +127,8 @@ func TestS3Keys(t *testing.T) {
 				t.Fatal(err)
 			}
 			a.ID[0]++
-			// a new attempt, as after a restore of the cluster, must not delete the new key,
-			// because jobs may be using it
+			// Another rotation, such as one started after the cluster is restored from a backup,
+			// must not delete the new key, because jobs may be using it.
 			rejects(t, user, a, s3Key(a.New).ID)
 		})
 	try("the response to CreateAccessKey is lost", func(t *testing.T, user string, a target.Attempt) {

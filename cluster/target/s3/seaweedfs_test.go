@@ -12,9 +12,10 @@ import (
 	"github.com/hizo/hizo/cluster/target/targettest"
 )
 
-// SeaweedFS 4.18 lets a user manage its own keys, and those of others only with the action Admin,
-// whatever IAM policies say. Its IAM API lists no keys for a user from -s3.config. Both were seen
-// at the server; its source is weed/s3api/s3api_embedded_iam.go.
+// In SeaweedFS 4.18, a user can always manage its own keys. Managing other users' keys requires the
+// Admin action, regardless of IAM policies. The IAM API lists no keys for a user that is defined in
+// -s3.config. Both behaviors were observed on a running server; see
+// weed/s3api/s3api_embedded_iam.go in its source.
 func TestSeaweedFS(t *testing.T) {
 	s, static := servertest.StartSeaweedFS(t)
 	user := func(name string) target.Value {

@@ -24,9 +24,9 @@ import (
 // SECRET is a hash of cluster, vault and path. ATTEMPT is the attempt's id in hexadecimal.
 const tagName = "hizo-rotation"
 
-// requestWindow is the longest expected delay between setting the progress tag to "asked" and the
-// server creating the key. If the response to CreateAccessKey is lost, a key created within this
-// window was probably created by Hizo.
+// requestWindow is the longest expected delay between Hizo recording a CreateAccessKey request in
+// the IAM user's progress tag (state "asked") and the server creating the key. If the response is
+// lost, a key created within this window was probably created by Hizo.
 const requestWindow = 10 * time.Second
 
 // progressTag is the parsed value of the IAM user tag tagName. It is zero if the user has no tag
@@ -67,8 +67,9 @@ func (c *call) writeTag(ctx context.Context, state, detail string) error {
 	return ignoreUnsupportedTags(err)
 }
 
-// ignoreUnsupportedTags returns nil if err is permanent, which means that the server does not
-// support or allow tags. Rotation works without the progress tag.
+// ignoreUnsupportedTags returns nil if err is permanent, and err otherwise. A permanent error means
+// that the server does not support or allow IAM user tags. Rotation still works without the tag
+// that records its progress.
 func ignoreUnsupportedTags(err error) error {
 	if errors.Is(err, target.ErrPermanent) {
 		return nil

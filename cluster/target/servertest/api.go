@@ -34,8 +34,8 @@ func (s *API) Do(t testing.TB, method, path string, body map[string]any) map[str
 	return response
 }
 
-// request sends one HTTP request, and returns an error unless the status is 2xx. The result is nil
-// if the response body is not a JSON object.
+// request sends one HTTP request. A status other than 2xx is returned as an error. The result is
+// nil if the response body is not a JSON object.
 func (s *API) request(authorization, method, path string, body map[string]any) (result map[string]any, err error) {
 	var data []byte
 	if body != nil {

@@ -44,8 +44,8 @@ func StartEtcd(t testing.TB, members int) []*Etcd {
 			}
 		}, func() error {
 			if len(all) < members {
-				// wait for readiness only on the last member, because no member responds until
-				// there is a quorum
+				// Report every member but the last as ready immediately. No member responds until
+				// there is a quorum, so only the last one is polled.
 				return nil
 			}
 			_, err := s.request("", "POST", "/v3/cluster/member/list", map[string]any{})

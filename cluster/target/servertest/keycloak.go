@@ -25,8 +25,8 @@ type Keycloak struct{ API }
 // keycloakPassword is the password of the administrator and of all users.
 const keycloakPassword = "keycloak-password"
 
-// StartKeycloak starts the distribution in the directory that HIZO_TEST_KEYCLOAK names. Without
-// that variable, it skips the test.
+// StartKeycloak starts the Keycloak installation in the directory named by the environment variable
+// HIZO_TEST_KEYCLOAK. If the variable is not set, it skips the test.
 func StartKeycloak(t testing.TB) *Keycloak {
 	t.Helper()
 	home := os.Getenv("HIZO_TEST_KEYCLOAK")
@@ -108,10 +108,10 @@ func (r *Realm) AccessToken(grant url.Values) string {
 	return token.Access
 }
 
-// Visit acts as a user in a new browser. It opens an authorization URL or a verification URL, and
-// fills in Keycloak's forms: the user code of the device flow, the password, and the consent, which
-// it gives only if approve is true. It returns the URL to which Keycloak redirects at the end of
-// the authorization code flow, and "" at the end of the device flow.
+// Visit simulates a user in a new browser. It opens an authorization URL or a device verification
+// URL, and fills in Keycloak's forms for the device flow's user code, the password and the consent.
+// It gives consent only if approve is true. For the authorization code flow, it returns the URL to
+// which Keycloak finally redirects. For the device flow, it returns "".
 func (r *Realm) Visit(t testing.TB, address, userCode, user string, approve bool) string {
 	t.Helper()
 	browser := r.server.browser()
@@ -138,7 +138,8 @@ func (r *Realm) Visit(t testing.TB, address, userCode, user string, approve bool
 		must(t, parseErr)
 		request, requestErr := http.NewRequest(http.MethodPost, to.String(), strings.NewReader(form.Encode()))
 		must(t, requestErr)
-		// Without the Accept header, Keycloak takes the user code's form for a client's request.
+		// Set the Accept header. Without it, Keycloak treats the submitted user code form as a
+		// request from an OAuth client instead of a browser.
 		request.Header = http.Header{"Content-Type": {"application/x-www-form-urlencoded"}, "Accept": {"text/html"}}
 		response, err = browser.Do(request)
 	}

@@ -16,14 +16,15 @@ type PasswordAPI struct {
 	Authorize func(user, password string) (string, error)
 }
 
-// Request sends a request with the given Authorization header, and returns the decoded response. It
-// returns an error unless the status is 2xx.
+// Request sends a request with the given Authorization header, and returns the decoded response. A
+// status other than 2xx is returned as an error.
 func (s *PasswordAPI) Request(authorization, method, path string, body map[string]any) (map[string]any, error) {
 	return s.request(authorization, method, path, body)
 }
 
-// cheapHashes is a Python module that runs at startup. Both services hash passwords with Werkzeug's
-// scrypt, whose default cost would add minutes to the tests.
+// cheapHashes is a Python module that runs at startup and lowers the cost of password hashing.
+// MLflow and Airflow both hash passwords with Werkzeug's scrypt, whose default cost would add
+// minutes to the tests.
 const cheapHashes = `
 from werkzeug import security
 generate = security.generate_password_hash
@@ -31,8 +32,8 @@ security.generate_password_hash = lambda password, **_: generate(password, metho
 `
 
 // startPython starts a service that is installed in a Python environment. The `settings` argument
-// lists its environment variables. The `commands` callback returns the arguments of the commands
-// that prepare the service, followed by those of the command that serves.
+// lists its environment variables. The `commands` callback returns one argument list per command.
+// The last command runs the server, and the ones before it are setup steps.
 func (s *PasswordAPI) startPython(
 	t testing.TB, bin, password string, settings []string, commands func(dir string) [][]string,
 ) {
@@ -57,8 +58,8 @@ func (s *PasswordAPI) startPython(
 	})
 }
 
-// StartMLflow starts the MLflow in the directory $HIZO_TEST_MLFLOW with its basic-auth app. Users
-// have no permissions by default.
+// StartMLflow starts the MLflow server that is installed in the directory $HIZO_TEST_MLFLOW, with
+// basic authentication enabled. Users have no permissions by default.
 func StartMLflow(t testing.TB) *PasswordAPI {
 	t.Helper()
 	bin, s, password := suiteProgram(t, "ml-services", "HIZO_TEST_MLFLOW", "mlflow"), new(PasswordAPI), rand.Text()
@@ -95,7 +96,8 @@ func StartAirflow(t testing.TB) *PasswordAPI {
 	s.startPython(t, bin, password, []string{
 		"AIRFLOW__CORE__AUTH_MANAGER=airflow.providers.fab.auth_manager.fab_auth_manager.FabAuthManager",
 		"AIRFLOW__CORE__LOAD_EXAMPLES=false",
-		// The default of five failed logins in 40 seconds suffices for a rotation, but not for tests.
+		// Disable the login rate limit. Its default of five failed logins in 40 seconds is enough
+		// for a rotation, but not for these tests.
 		"AIRFLOW__FAB__AUTH_RATE_LIMITED=false",
 	}, func(string) [][]string {
 		return [][]string{

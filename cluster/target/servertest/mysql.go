@@ -29,8 +29,8 @@ func suiteProgram(t testing.TB, suite, variable, name string) string {
 	return in(os.Getenv(variable), name)
 }
 
-// currentAccount runs the programs of suiteProgram, because other users might be unable to read
-// them.
+// currentAccount returns the OS user that runs the test. Programs found by suiteProgram run as this
+// user, because other users might be unable to read them.
 func currentAccount() account { return account{os.Getuid(), os.Getgid()} }
 
 var mysqlTemplate struct {
@@ -39,7 +39,8 @@ var mysqlTemplate struct {
 	err error
 }
 
-// mysqldCommand returns the command line that both initializes and starts a small server in dir.
+// mysqldCommand returns the command line for a small server in dir. The same command line is used
+// to initialize the server and to start it.
 func mysqldCommand(bin, dir string, args ...string) []string {
 	return append([]string{
 		bin, "--no-defaults", "--user=" + strconv.Itoa(os.Getuid()), "--datadir=" + in(dir, "data"), "--tmpdir=" + dir,
@@ -49,8 +50,8 @@ func mysqldCommand(bin, dir string, args ...string) []string {
 	}, args...)
 }
 
-// StartMySQL starts the mysqld in the directory $HIZO_TEST_MYSQL for one test. It has GTIDs, and a
-// random server ID.
+// StartMySQL starts a MySQL server for one test, using the mysqld program in the directory
+// $HIZO_TEST_MYSQL. The server has GTIDs enabled and a random server ID.
 func StartMySQL(t testing.TB) *MySQL {
 	t.Helper()
 	bin := suiteProgram(t, "mysql", "HIZO_TEST_MYSQL", "mysqld")
@@ -63,7 +64,8 @@ func StartMySQL(t testing.TB) *MySQL {
 				return err
 			}
 			command := mysqldCommand(bin, t.dir, "--initialize-insecure", "--init-file="+in(t.dir, "first.sql"))
-			// auto.cnf holds the server's UUID, which must differ between the copies.
+			// Remove auto.cnf, which holds the server's UUID. Each server that is copied from this
+			// template needs its own UUID.
 			return errors.Join(t.run(bin, command[1:]...), os.Remove(in(t.dir, "data/auto.cnf")))
 		})
 	})
@@ -106,7 +108,8 @@ func (s *MySQL) CatchUp(t testing.TB, primary *MySQL) {
 // LoginCached logs in like a client that has neither TLS nor the server's RSA key. That succeeds
 // only if the password is in the cache of caching_sha2_password.
 func (s *MySQL) LoginCached(user, password string) error {
-	// The driver would ask the server for its key, so give it a useless one.
+	// Give the driver a dummy RSA key. Without a key, the driver would request the real one from
+	// the server.
 	modulus := new(big.Int).Lsh(big.NewInt(1), 2048)
 	mysql.RegisterServerPubKey("useless", &rsa.PublicKey{N: modulus.Sub(modulus, big.NewInt(1)), E: 65537})
 	c := mysql.NewConfig()

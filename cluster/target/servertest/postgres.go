@@ -17,8 +17,8 @@ import (
 )
 
 // Postgres is a PostgreSQL server for tests. TLS is optional, and passwords must use SCRAM-SHA-256.
-// The server logs every statement and every connection. HIZO_TEST_INITDB can name the initdb
-// program of another installation than Debian's.
+// The server logs every statement and every connection. To use an installation other than Debian's,
+// set HIZO_TEST_INITDB to the path of its initdb program.
 type Postgres struct {
 	server
 	User, Password string // the superuser's credentials
@@ -54,7 +54,8 @@ func StartPostgres(t testing.TB) *Postgres {
 	return startPostgres(t, nil)
 }
 
-// ServersSuite skips a PostgreSQL test that is too slow for CI, unless HIZO_TEST_INITDB is set.
+// ServersSuite marks a PostgreSQL test as too slow for CI. The test runs only if HIZO_TEST_INITDB
+// is set, and is skipped otherwise.
 func ServersSuite(t testing.TB) {
 	t.Helper()
 	if os.Getenv("HIZO_TEST_INITDB") == "" {
@@ -168,13 +169,15 @@ func (s *Postgres) Version(t testing.TB) int {
 	return version
 }
 
-// CreateRotator creates an administrator for rotations with the SQL of the documentation.
+// CreateRotator creates an administrator role for rotations, by running the SQL from Hizo's
+// documentation.
 func (s *Postgres) CreateRotator(t testing.TB, name, password string) {
 	t.Helper()
 	s.execDocumented(t, "docs/reference/rotation-targets.md", `CREATE ROLE rotator`, "rotator", name, "…", password)
 }
 
-// AllowRotation lets an administrator change existing roles, with the SQL of the documentation.
+// AllowRotation allows an administrator to change the given existing roles, by running the SQL from
+// Hizo's documentation.
 func (s *Postgres) AllowRotation(t testing.TB, admin string, roles ...string) {
 	t.Helper()
 	if s.Version(t) >= 16 {
@@ -183,8 +186,9 @@ func (s *Postgres) AllowRotation(t testing.TB, admin string, roles ...string) {
 	}
 }
 
-// CreateLeaseAdmins creates administrators for leases with the SQL of the documentation. They act
-// as the group hizo_leases, which may grant the role readers.
+// CreateLeaseAdmins creates administrator roles for leases, by running the SQL from Hizo's
+// documentation. The administrators act as the group role hizo_leases, which is allowed to grant
+// the "readers" role.
 func (s *Postgres) CreateLeaseAdmins(t testing.TB, password string, names ...string) {
 	t.Helper()
 	s.Exec(t, `CREATE ROLE readers`)
@@ -195,8 +199,9 @@ func (s *Postgres) CreateLeaseAdmins(t testing.TB, password string, names ...str
 	}
 }
 
-// execDocumented runs the SQL of a page, from the line that starts with `from` to the next comment
-// or the end of the block. The pairs in `replace` substitute names and passwords.
+// execDocumented runs SQL from a documentation page. The SQL begins at the line that starts with
+// `from`, and ends at the next SQL comment or at the end of the code block. `replace` lists old,
+// new pairs that substitute names and passwords.
 func (s *Postgres) execDocumented(t testing.TB, page, from string, replace ...string) {
 	t.Helper()
 	text, err := os.ReadFile(in(repositoryRoot(), page))
@@ -210,7 +215,8 @@ func (s *Postgres) execDocumented(t testing.TB, page, from string, replace ...st
 		strings.NewReplacer(replace...).Replace(string(m[1])))
 }
 
-// repositoryRoot returns the closest directory above the test's that contains the documentation.
+// repositoryRoot returns the root of the repository: the closest ancestor of the working directory
+// that contains docs/index.md.
 func repositoryRoot() string {
 	dir, _ := os.Getwd()
 	for ; dir != filepath.Dir(dir); dir = filepath.Dir(dir) {

@@ -162,7 +162,8 @@ func (p *Proxy) add(conns ...net.Conn) bool {
 }
 
 // pass reports whether a chunk of data may be forwarded. It blocks while the connections are
-// frozen. `piece` is true for data and false for EOF. `asked` is true if the client is the sender.
+// frozen. `piece` is true for a chunk of data, and false for EOF. `asked` is true if the client
+// sent the chunk, and false if the server did.
 func (p *Proxy) pass(piece, asked bool) bool {
 	for {
 		p.mu.Lock()

@@ -98,8 +98,9 @@ func StartS3(t testing.TB, gateways int) *S3 {
 	return s
 }
 
-// StartSeaweedFS starts the program in HIZO_TEST_SEAWEEDFS, which serves S3 and IAM at one port. It
-// also returns the key of the user "static", whom the server's configuration file defines.
+// StartSeaweedFS starts the SeaweedFS program that HIZO_TEST_SEAWEEDFS names. The server offers the
+// S3 and IAM APIs on one port. StartSeaweedFS also returns the access key of the user "static",
+// which is defined in the server's configuration file.
 func StartSeaweedFS(t testing.TB) (s *S3, static AccessKey) {
 	t.Helper()
 	bin := os.Getenv("HIZO_TEST_SEAWEEDFS")

@@ -115,8 +115,9 @@ func (a account) attr() *syscall.SysProcAttr {
 }
 
 // dir creates a temporary directory that the account owns. It uses /tmp instead of $TMPDIR in two
-// cases. When running as root, $TMPDIR may be inaccessible to other users. When $TMPDIR is long, a
-// Unix socket in it could exceed the path limit of 107 bytes.
+// cases. The first is when the test runs as root, because other users may have no access to
+// $TMPDIR. The second is when $TMPDIR is long, because the path of a Unix socket is limited to 107
+// bytes.
 func (a account) dir(name string) (string, error) {
 	parent := os.TempDir()
 	if os.Getuid() == 0 && parent != "/dev/shm" || len(parent) > 40 {

@@ -33,8 +33,8 @@ func Options(t *testing.T, to target.Target, cases map[string]string) {
 }
 
 // VerifiesCurrent tests a target that calls a user-supplied hook, such as a webhook. Stage and
-// DryRun must ask the hook to verify the secret's current value (a.Old), unless a.Reset is set. The
-// `valid` argument says whether the hook accepts a.Old.
+// DryRun must ask the hook to verify the secret's current value (a.Old). If a.Reset is set, they
+// must skip that check. The `valid` argument says whether the hook accepts a.Old.
 func VerifiesCurrent(t *testing.T, to target.Target, a target.Attempt, valid bool) {
 	t.Helper()
 	a.New = nil
@@ -69,7 +69,7 @@ func DryRunAndStage(t *testing.T, to target.Target, a *target.Attempt, rejection
 	return err
 }
 
-// Finish applies, verifies and retires a staged attempt.
+// Finish runs the remaining steps of a rotation after Stage: Apply, Verify and Retire.
 func Finish(t *testing.T, to target.Target, a target.Attempt) {
 	t.Helper()
 	if err := errors.Join(to.Apply(t.Context(), a), to.Verify(t.Context(), a), to.Retire(t.Context(), a)); err != nil {

@@ -33,8 +33,8 @@ type Subject struct {
 	// Login to reject invalid credentials, and expect Target.Fence to roll back an unfinished
 	// rotation.
 	External bool
-	// Stride speeds up the integration tests: they inject a fault at only one in every Stride
-	// server responses. If Stride is 0 or HIZO_TEST_ALL=1 is set, they inject a fault at every
+	// Stride speeds up the integration tests. With a Stride of n, they inject a fault at only every
+	// nth server response. If Stride is 0 or HIZO_TEST_ALL=1 is set, they inject a fault at every
 	// response.
 	Stride int
 
@@ -140,7 +140,8 @@ var (
 	}}
 )
 
-// validatingStep returns the step after which the new value is valid.
+// validatingStep returns the step that makes the new value valid on the server: Stage if the server
+// generates the value, and Apply otherwise.
 func (x *rotationTest) validatingStep() step {
 	if x.ServerGenerates {
 		return stage
@@ -148,7 +149,7 @@ func (x *rotationTest) validatingStep() step {
 	return apply
 }
 
-// try runs one step with a timeout, and returns its error.
+// try runs one rotation step with the timeout `bound`, and returns its error.
 func (x *rotationTest) try(t *testing.T, s step, a target.Attempt, bound time.Duration) error {
 	t.Helper()
 	return x.recordError(within(t, bound, func(ctx context.Context) error { return s.call(x.Target, ctx, a) }))
@@ -337,8 +338,8 @@ var (
 	}}
 )
 
-// lost returns a test that cuts the connection at each server response in turn, and then retries
-// the call.
+// lost returns a test for lost server responses. For each response in turn, the test cuts the
+// connection at that response and then retries the call.
 func lost(l losing) func(*testing.T, *rotationTest) {
 	return func(t *testing.T, x *rotationTest) {
 		old := x.First
@@ -433,8 +434,8 @@ func givingUp(t *testing.T, x *rotationTest, freeze freezer) target.Value {
 	})
 }
 
-// freezing stalls an Apply call at each server response in turn, and runs the `meanwhile` callback
-// during each stall. The callback returns the credentials that must be valid afterward.
+// freezing runs Apply repeatedly, and stalls it at a different server response each time. During
+// each stall it calls `meanwhile`, which returns the credentials that must be valid afterward.
 func freezing(
 	t *testing.T, x *rotationTest, freeze freezer, meanwhile func(*testing.T, target.Attempt, func()) target.Value,
 ) target.Value {
@@ -446,8 +447,8 @@ func freezing(
 		frozen := freeze(proxy, n)
 		err := x.recordError(until(t, frozen, func(ctx context.Context) error { return x.Target.Apply(ctx, through) }))
 		met := isClosed(frozen)
-		// Apply still succeeds if the proxy froze only the final disconnect, which Apply does not
-		// wait for.
+		// err can be nil even though the proxy froze the connection. That happens if only the final
+		// disconnect was frozen, because Apply does not wait for it.
 		if err != nil {
 			if !met || !errors.Is(err, context.Canceled) {
 				t.Fatalf("frozen at response %d: %v", n, err)

@@ -155,8 +155,8 @@ func forEachResponse(t *testing.T, server Server, stride int, round func(p *serv
 	t.Fatalf("the call did not succeed within %d responses", maxResponses)
 }
 
-// checkTargetError fails the test unless err is a well-formed *target.Error, the error type that is
-// safe to store and to show to users.
+// checkTargetError checks that err is a well-formed *target.Error. Only that error type is safe to
+// store and to show to users.
 func checkTargetError(t testing.TB, err error, kind string) {
 	t.Helper()
 	e, ok := errors.AsType[*target.Error](err)

@@ -300,8 +300,8 @@ func (m *usersTest) overtake(t *testing.T, freeze freezer) {
 		frozen := freeze(proxy, n)
 		err := m.recordError(until(t, frozen, func(ctx context.Context) error { return m.Users.Create(ctx, through) }))
 		met := isClosed(frozen)
-		// Create still succeeds if the proxy froze only the final disconnect, which Create does not
-		// wait for.
+		// err can be nil even though the proxy froze the connection. That happens if only the final
+		// disconnect was frozen, because Create does not wait for it.
 		if err != nil {
 			checkTargetError(t, err, m.Kind)
 			if !met {

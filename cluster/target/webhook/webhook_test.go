@@ -32,7 +32,8 @@ import (
 
 const hookKey = "a-key-of-more-than-sixteen-bytes"
 
-// receiver receives webhooks and keeps one account, as docs/reference/rotation-targets.md describes.
+// receiver is a fake webhook service that manages one account. It behaves as
+// docs/reference/rotation-targets.md describes.
 type receiver struct {
 	*httptest.Server
 	port int
@@ -302,7 +303,8 @@ func TestWebhookBlocksInternalAddresses(t *testing.T) {
 			"url": fmt.Sprintf("https://%s:%d/", host, port), "ca": targettest.Certificate(server),
 		})
 		err := webhook.New(target.Guard{}).Apply(t.Context(), a)
-		// On a host without IPv6, the dial fails before the guard runs.
+		// Accept any error for an IPv6 address. On a host without IPv6, the dial fails before the
+		// guard can block it.
 		if err == nil || !strings.Contains(err.Error(), "does not send requests to") && !strings.HasPrefix(host, "[") {
 			t.Errorf("%s: %v", host, err)
 		}
@@ -358,7 +360,8 @@ func TestWebhookCheck(t *testing.T) {
 	}
 }
 
-// TestWebhookAsDocumented checks a real request with the receiver's code from docs/reference/rotation-targets.md.
+// TestWebhookAsDocumented checks that the example receiver in docs/reference/rotation-targets.md
+// accepts a real request.
 func TestWebhookAsDocumented(t *testing.T) {
 	t.Parallel()
 	python := testenv.Programs(t, "python3")

@@ -44,8 +44,8 @@ func options(b *strings.Builder, n *kong.Node) {
 	}
 }
 
-// roff escapes text, so that no line is interpreted as a roff request and commands can be copied
-// from the page.
+// roff escapes text for a man page. The escapes keep lines from being interpreted as roff requests.
+// They also keep punctuation literal, so that users can copy commands from the page.
 func roff(text string) string {
 	return `\&` + strings.NewReplacer(`\`, `\e`, "-", `\-`, "'", `\(aq`, "`", `\(ga`, `"`, `\(dq`, "~", `\(ti`, "^",
 		`\(ha`, "…", "...", "\n", "\n\\&").Replace(text)

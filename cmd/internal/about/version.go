@@ -37,7 +37,8 @@ func Commit() string {
 	return id[:min(12, len(id))]
 }
 
-// Build returns the version, followed by the commit unless the version contains it.
+// Build returns the version followed by the commit. If the version already contains the commit,
+// Build returns only the version.
 func Build() string {
 	if strings.Contains(Version(), Commit()) {
 		return Version()

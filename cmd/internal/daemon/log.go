@@ -1,8 +1,9 @@
-// Package daemon keeps events of the host from stopping a long-running program. It provides log
-// output that never blocks, and the handling of signals that should not end the process.
+// Package daemon keeps a long-running program from being stopped by a blocked log output or a stray
+// signal. It provides a log writer that never blocks, and it handles signals that should not end
+// the process.
 //
-// Standard descriptors that are closed at startup need no code here, because the Go runtime opens
-// /dev/null in their place.
+// The package need not handle standard descriptors that are closed at startup, because the Go
+// runtime opens /dev/null in their place.
 package daemon
 
 import (
@@ -22,8 +23,8 @@ import (
 
 const (
 	maxQueued = 1 << 20 // bytes that wait for the output; beyond that, the oldest lines are dropped
-	// flushStep is how long Flush waits for all lines, and then again for the newest lastLines
-	// bytes.
+	// flushStep is the duration of each of Flush's two waits. Flush first waits for all queued
+	// lines. It then keeps only the newest lastLines bytes, and waits again.
 	flushStep = time.Second
 	lastLines = 4 << 10
 )
@@ -53,11 +54,13 @@ var CommandOutput = sync.OnceValue(func() *os.File {
 	return w
 })
 
-// Queue is a writer for log lines that never blocks and never fails. A goroutine passes the lines
-// to the output in order. Lines that do not fit into the queue (1 MiB), or that the output rejects,
-// are dropped and counted. The next successful write is preceded by a line with that count.
+// Queue is a writer for log lines that never blocks and never fails. A goroutine writes the queued
+// lines to the output in order. A line is dropped if the queue (1 MiB) overflows or the output
+// rejects the line. Before the next successful write, Queue writes a line that reports the number
+// of dropped lines.
 type Queue struct {
-	// JSON makes the line that reports dropped lines a JSON object instead of text.
+	// JSON selects the format of the notice about dropped lines: a JSON object if true, and text
+	// otherwise.
 	JSON atomic.Bool
 	out  io.Writer
 
@@ -155,7 +158,8 @@ func (q *Queue) run() {
 	q.idle = nil
 }
 
-// report writes a line about the dropped lines that have not been reported yet, if there are any.
+// report writes a notice with the number of lines dropped since the last notice. It does nothing if
+// that number is zero.
 func (q *Queue) report(dropped uint64) error {
 	if dropped == q.reported {
 		return nil

@@ -10,7 +10,8 @@ import (
 	"time"
 )
 
-// output is a log destination whose writes are delayed or fail as `before` decides.
+// output is a fake log destination. Its `before` hook runs before each write, and can delay the
+// write or make it fail.
 type output struct {
 	before func() error
 	mu     sync.Mutex
@@ -32,7 +33,8 @@ func (o *output) String() string {
 	return o.text.String()
 }
 
-// Each line is either written or counted, whatever is wrong with the output for a while.
+// Each line is either written or counted as dropped, even if the output temporarily blocks or
+// fails.
 func TestEveryLineIsWrittenOrCounted(t *testing.T) {
 	for name, fault := range map[string]func(repaired <-chan struct{}) error{
 		"blocked": func(repaired <-chan struct{}) error { <-repaired; return nil },

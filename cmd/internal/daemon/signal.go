@@ -19,8 +19,9 @@ import (
 //
 // No signal is set to "ignore", because child processes would inherit that setting.
 func HandleSignals(hangup func()) {
-	// These signals are caught only if another process sends them. A real fault still crashes the
-	// program. The Go runtime discards all remaining signals by itself.
+	// Catch the fault signals, so that another process cannot crash the program by sending one. A
+	// real fault still crashes the program. The Go runtime discards all remaining signals by
+	// itself.
 	faults := []os.Signal{unix.SIGILL, unix.SIGTRAP, unix.SIGBUS, unix.SIGFPE, unix.SIGSEGV, unix.SIGSYS}
 	for _, name := range []string{"SIGSTKFLT", "SIGEMT"} { // each exists only on some systems
 		if sig := unix.SignalNum(name); sig != 0 {

@@ -6,9 +6,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// allowBackgroundWrites lets the calling goroutine write to the terminal from the background, until
-// it calls the returned function. With `stty tostop`, such a write would otherwise suspend the whole
-// process (SIGTTOU).
+// allowBackgroundWrites lets the calling goroutine write to the terminal while the process is a
+// background job. Normally, if `stty tostop` is set, such a write suspends the whole process with
+// SIGTTOU. The effect lasts until the goroutine calls undo.
 func allowBackgroundWrites() (undo func()) {
 	runtime.LockOSThread()
 	var block, before unix.Sigset_t

@@ -9,8 +9,9 @@ import (
 	"github.com/alecthomas/kong"
 )
 
-// Reference returns the Markdown reference of all visible commands of a program, keyed by the file
-// name of the page. pageOf returns that name for a top-level command.
+// Reference generates the Markdown reference pages for all visible commands of a program. The
+// result maps each page's file name to its content. pageOf returns the file name for a top-level
+// command.
 func Reference(program *kong.Node, pageOf func(*kong.Node) string) map[string]string {
 	pages := map[string]string{}
 	described := map[string]string{}
@@ -36,15 +37,17 @@ func Reference(program *kong.Node, pageOf func(*kong.Node) string) map[string]st
 	return pages
 }
 
-// obvious matches the help of an argument that says no more than the usage line.
+// obvious matches help texts of arguments that add nothing to the usage line, such as "Name of the
+// vault."
 var obvious = regexp.MustCompile(`^(The|Name of the|ID of the) (new )?\w+( that is rotated)?\.$`)
 
-// minShared is the number of flags from which a command refers to an earlier command with the same
-// flags, instead of repeating them.
+// minShared is the threshold for not repeating flags in the reference. If a command shares at least
+// this many flags with an earlier command, its entry links to that command instead.
 const minShared = 5
 
-// flagList returns the arguments and flags of a command as a list. `described` maps each list item
-// so far to a link to the first command that has it.
+// flagList returns the arguments and flags of a command as a Markdown list. The `described` map
+// records the list items generated so far. It maps each item to a link to the first command that
+// has the item.
 func flagList(n *kong.Node, page string, described map[string]string) string {
 	var list string
 	for _, p := range n.Positional {
@@ -76,7 +79,8 @@ func flagList(n *kong.Node, page string, described map[string]string) string {
 	return "\n" + list
 }
 
-// placeholders names the value of a flag by its type, if the flag has no placeholder of its own.
+// placeholders maps a flag's type to the default placeholder for its value. A flag's own
+// placeholder takes precedence.
 var placeholders = map[string]string{"path": "PATH", "time.Duration": "DURATION", "int": "N", "uint32": "N"}
 
 func flagItem(f *kong.Flag) string {

@@ -28,8 +28,8 @@ import (
 // connection to a node that has a TPM.
 type Prover interface {
 	// Certify returns the TPM's signed statements about the node's keys. It returns
-	// ErrNoCertificate if the TPM has no endorsement key certificate, and an error if nonce is
-	// longer than 32 bytes. It passes on errors from the device or the connection.
+	// ErrNoCertificate if the TPM has no endorsement key certificate. A nonce longer than 32 bytes
+	// is an error. Certify also returns errors from the device or the connection.
 	Certify(ctx context.Context, nonce []byte) (Evidence, error)
 	// Activate decrypts the secret in c. It returns ErrNoCertificate if the TPM has no endorsement
 	// key certificate, and an error if c is for another TPM or attestation key. It passes on errors
@@ -66,13 +66,14 @@ var (
 	// ErrVendor means that the certificate is not a supported endorsement key certificate from a
 	// trusted vendor.
 	ErrVendor = errors.New("the TPM is not certified by a trusted vendor")
-	// ErrKey means that a key is not the expected one, or that it could exist outside the TPM.
+	// ErrKey means that an attested key is not the expected key, or that a copy of the key could
+	// exist outside the TPM.
 	ErrKey = errors.New("a key is not bound to the TPM")
 	// ErrStatement means that the TPM's signed statement about a key is forged, replayed, or about
 	// a different key.
 	ErrStatement = errors.New("the TPM's statement does not verify")
-	// ErrCredential means that the prover failed to decrypt the Credential. So nothing proves that
-	// the Evidence comes from the TPM that the vendor certified.
+	// ErrCredential means that the prover failed to decrypt the Credential. Without that step,
+	// there is no proof that the Evidence comes from the TPM that the vendor certified.
 	ErrCredential = errors.New("the node did not show that its keys are in the TPM of the certificate")
 )
 

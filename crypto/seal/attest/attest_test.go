@@ -145,8 +145,8 @@ func TestForgeries(t *testing.T) {
 
 // FuzzEvidence replaces some bytes in one field of real attestation evidence. Verification must
 // reject any change to a key's public area, and any change to a statement that the TPM signed. A
-// forger can also sign anything with an attestation key of their own, but only credential
-// activation detects that.
+// forger could also re-sign modified evidence with their own attestation key. Only the later step
+// of credential activation detects that attack.
 func FuzzEvidence(f *testing.F) {
 	m, nonce := newMachine(f, attesttest.NewVendor(f)), make([]byte, 32)
 	authentic := must(m.Certify(f.Context(), nonce))

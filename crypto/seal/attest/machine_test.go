@@ -91,7 +91,8 @@ func movable(template tpm2.TPMTPublic) tpm2.TPMTPublic {
 	return template
 }
 
-// create creates a persistent key in the TPM, using data as the key material if it is not empty.
+// create creates a persistent key in the TPM. If data is set, it becomes the key material.
+// Otherwise the TPM generates the key material.
 func (m *machine) create(template tpm2.TPMTPublic, data []byte) tpm2.AuthHandle {
 	template.ObjectAttributes.SensitiveDataOrigin = data == nil
 	r := must(tpm2.CreatePrimary{PrimaryHandle: tpm2.TPMRHOwner, InPublic: tpm2.New2B(template),
@@ -140,8 +141,8 @@ func (m *machine) setIdentity(key tpm2.AuthHandle) {
 	m.identity, m.want.Identity = key, m.publicKey(key)
 }
 
-// softwareKey generates a key in memory. It returns the key, and a TPM public area that falsely
-// gives the key the attributes of the template.
+// softwareKey generates a key in memory, outside any TPM. It returns the key and a forged TPM
+// public area, which claims that the key has the template's attributes.
 func softwareKey(template tpm2.TPMTPublic) (*ecdsa.PrivateKey, tpm2.TPMTPublic) {
 	key := must(ecdsa.GenerateKey(elliptic.P256(), rand.Reader))
 	b := must(key.PublicKey.Bytes())
@@ -149,8 +150,9 @@ func softwareKey(template tpm2.TPMTPublic) (*ecdsa.PrivateKey, tpm2.TPMTPublic) 
 	return key, template
 }
 
-// claim presents a software key as the node's identity key. It rewrites the statement in the
-// evidence to name that key, and then passes the evidence to the `sign` callback.
+// claim makes m forge its evidence, by presenting a software key as the node's identity key. The
+// forgery rewrites the TPM's statement to name the software key, and then calls `sign` to sign the
+// modified evidence.
 func (m *machine) claim(sign func(*Evidence)) {
 	key, area := softwareKey(signingTemplate())
 	m.want.Identity = key.Public()
@@ -178,8 +180,8 @@ func signInSoftware(e *Evidence) {
 	}
 }
 
-// signInTPM signs statements as ordinary data with a key in the TPM, and presents that key as the
-// attestation key.
+// signInTPM forges the signatures on the given keys' statements. It has a TPM key sign each
+// statement as ordinary data, and presents that TPM key as the attestation key in e.
 func (m *machine) signInTPM(template tpm2.TPMTPublic, e *Evidence, keys ...*CertifiedKey) {
 	signer, public, err := derive(m.tpm, template)
 	e.AttestationKey = must(public, err)

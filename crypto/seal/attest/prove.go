@@ -25,8 +25,8 @@ var errTooLarge = errors.New("the request for a proof is too large")
 
 // attestationTemplate returns the template of the attestation key. A TPM always derives the same
 // key from this template, so the key need not stay loaded between Certify and Activate. The
-// template's Unique field is specific to Hizo, so that Activate can't decrypt credentials meant for
-// other programs.
+// template's Unique field makes the key specific to Hizo. As a result, Activate can't be used to
+// decrypt credentials meant for other programs.
 func attestationTemplate() tpm2.TPMTPublic {
 	return tpm2.TPMTPublic{
 		Type: tpm2.TPMAlgECC, NameAlg: tpm2.TPMAlgSHA256,
@@ -176,7 +176,8 @@ func readCertificate(t transport.TPM) (*x509.Certificate, error) {
 		if errors.Is(err, tpm2.TPMRCHandle) || errors.Is(err, tpm2.TPMRCNVUninitialized) {
 			continue
 		}
-		// parsed only to strip the padding that follows the certificate in the TPM's storage
+		// Parse the outer ASN.1 value to find where the certificate ends, because padding can
+		// follow it in the TPM's storage.
 		var der asn1.RawValue
 		if err == nil {
 			_, err = asn1.Unmarshal(b, &der)

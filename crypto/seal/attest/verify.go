@@ -67,7 +67,7 @@ func Verify(ctx context.Context, p Prover, want Expected) (Result, error) {
 }
 
 // challenge verifies the evidence, and encrypts the given secret so that only the attested TPM can
-// decrypt it. The Result can be trusted only after the prover has decrypted the secret.
+// decrypt it. The caller must not trust the Result until the prover has decrypted the secret.
 func (e Evidence) challenge(want Expected, nonce, secret []byte) (result Result, c Credential, err error) {
 	result, public, err := checkCertificate(e.Certificate, want)
 	if err != nil {

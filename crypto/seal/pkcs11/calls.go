@@ -10,12 +10,12 @@ import (
 	"github.com/hizo/hizo/crypto/seal"
 )
 
-// semaphore limits concurrent calls of one kind. It holds an element for each running call,
-// including those that hang.
+// semaphore limits the number of concurrent calls of one kind. The channel holds one element for
+// each running call, including hung calls.
 type semaphore chan struct{}
 
-// callRunner runs calls into a PKCS#11 module. When a call times out, it determines whether the
-// token is busy or unresponsive.
+// callRunner runs calls into a PKCS#11 module. When a call times out, callRunner determines whether
+// the HSM token is busy or unresponsive.
 type callRunner struct {
 	timeout   time.Duration // duration after which a call is considered hung
 	completed atomic.Uint64

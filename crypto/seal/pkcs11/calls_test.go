@@ -11,8 +11,8 @@ import (
 	"github.com/hizo/hizo/crypto/seal"
 )
 
-// A module that hangs blocks no caller beyond its deadline, and uses no more goroutines
-// than there are sessions.
+// If the PKCS#11 module hangs, every caller still returns at its deadline. The number of hung
+// goroutines does not exceed the number of sessions.
 func TestHungModule(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		slots, c := make(semaphore, 2), &callRunner{timeout: time.Minute}
@@ -43,15 +43,15 @@ func TestHungModule(t *testing.T) {
 	})
 }
 
-// A call that times out while other calls succeed returns ErrBusy. If any call is hung, it returns
-// ErrDevice instead.
+// A call that times out while other calls succeed returns ErrBusy. However, if any call is hung,
+// the call that times out returns ErrDevice.
 func TestBusyIsNotDead(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, release := &callRunner{timeout: 2500 * time.Millisecond}, make(chan struct{})
 		defer close(release)
 		keyOps, signatures := make(semaphore, 1), make(semaphore, 1)
-		// The three calls time out while running in the module, while waiting for a slot, and while
-		// waiting behind a hung call.
+		// Each call times out in a different state. The first is running in the module, the second
+		// is waiting for the semaphore, and the third is waiting behind a hung call.
 		for i, want := range []error{seal.ErrBusy, seal.ErrBusy, seal.ErrDevice} {
 			time.AfterFunc(time.Millisecond, func() { _ = c.run(t.Context(), signatures, func() error { return nil }) })
 			ctx, cancel := context.WithTimeout(t.Context(), time.Second)

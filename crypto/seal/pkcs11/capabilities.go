@@ -135,9 +135,10 @@ func (s session) probeKey(t *template) (p11.ObjectHandle, error) {
 	return s.generate(t, label, true)
 }
 
-// classifyProbeError determines why the first use of a token feature failed. Tokens report a
-// missing feature with many different error codes, even CKR_GENERAL_ERROR. The feature is therefore
-// assumed to be missing if the token still responds to a ping.
+// classifyProbeError determines why the first use of an HSM token's feature failed. The error code
+// alone does not tell, because tokens report a missing feature with many different codes, even
+// CKR_GENERAL_ERROR. So if the token still responds to a ping, classifyProbeError assumes that the
+// feature is missing.
 func (c *connection) classifyProbeError(need string, err error) error {
 	if known := classify(need, tokenError(err)); errors.Is(known, ErrFull) || errors.Is(known, seal.ErrBusy) ||
 		isSessionLost(err) {

@@ -24,7 +24,8 @@ func must(t *testing.T, err error) {
 	}
 }
 
-// quirky puts a proxy module with the named quirks in front of a token.
+// quirky wraps the token's PKCS#11 module in a proxy that imitates the named quirks of other HSMs.
+// It returns a Config that uses the proxy, and the proxy itself.
 func quirky(t *testing.T, token softhsm.Token, names ...string) (pkcs11.Config, *quirktest.Module) {
 	module := quirktest.Build(t, token.Module)
 	module.Set(names...)
@@ -32,15 +33,16 @@ func quirky(t *testing.T, token softhsm.Token, names ...string) (pkcs11.Config, 
 	return config(token), module
 }
 
-// objects counts the stored objects of all tokens that share this token's directory.
+// objects returns the number of stored PKCS#11 objects in all SoftHSM tokens that share the given
+// token's directory.
 func objects(t *testing.T, token softhsm.Token) int {
 	files, err := filepath.Glob(filepath.Join(filepath.Dir(token.Conf), "tokens/*/*-*.object"))
 	must(t, err)
 	return len(files)
 }
 
-// wraps creates a key unless it exists, and returns a record wrapped with it. It checks that the
-// record has the given format and can be unwrapped.
+// wraps encrypts test data with the key named h, and returns the ciphertext. It creates the key if
+// necessary. It checks that the ciphertext has the given format and can be decrypted.
 func wraps(t *testing.T, s seal.Seal, h seal.Handle, format byte) []byte {
 	t.Helper()
 	must(t, seal.EnsureKey(t.Context(), s, h))

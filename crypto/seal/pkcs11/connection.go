@@ -34,7 +34,8 @@ type connection struct {
 	keys map[seal.Handle]key
 }
 
-// notOpen is a placeholder for a session that is opened on demand. It equals CK_INVALID_HANDLE.
+// notOpen marks an entry in the session pool whose session has not been opened yet. Sessions are
+// opened on demand. notOpen equals CK_INVALID_HANDLE.
 const notOpen p11.SessionHandle = 0
 
 // initMu is held while a PKCS#11 module is initialized or finalized. A module's state is
@@ -77,7 +78,8 @@ func connectOnce(cfg Config) (_ *connection, err error) {
 		Path: cfg.Module, SlotNumber: new(int(c.slot)), LoginNotSupported: true, MaxSessions: signing,
 		PoolWaitTimeout: cfg.Timeout,
 	})
-	// an error that does not come from the token means that crypto11 did not find the slot
+	// If the error is not a PKCS#11 error code, it comes from crypto11 and means that crypto11 did
+	// not find the slot.
 	if _, fromToken := errors.AsType[p11.Error](err); err != nil && !fromToken {
 		err = fmt.Errorf("%w: %w", errMoved, err)
 	}
@@ -106,9 +108,9 @@ func connectOnce(cfg Config) (_ *connection, err error) {
 	return c, nil
 }
 
-// moduleOf uses reflection to get the module instance that crypto11 has loaded and keeps in an
-// unexported field. Loading the module a second time would not work, because p11-kit would return a
-// separate instance with separate sessions.
+// moduleOf returns the PKCS#11 module instance that crypto11 has loaded. It uses reflection,
+// because crypto11 keeps the instance in an unexported field. Loading the module a second time
+// would not work, because p11-kit would return a separate instance with separate sessions.
 func moduleOf(ctx *crypto11.Context) *p11.Ctx {
 	field := reflect.ValueOf(ctx).Elem().FieldByName("ctx").FieldByName("Ctx")
 	return reflect.NewAt(field.Type().Elem(), field.UnsafePointer()).Interface().(*p11.Ctx)
@@ -140,8 +142,8 @@ func findToken(module *p11.Ctx, cfg Config) (slot uint, token p11.TokenInfo, err
 	for _, candidate := range slots {
 		info, err := module.GetTokenInfo(candidate)
 		if err != nil {
-			// skip an unreadable token; if it is the configured one, the code below reports it as
-			// missing
+			// Skip a token that can't be read. If that is the configured token, the code after the
+			// loop reports it as missing.
 			continue
 		}
 		info.Label, info.SerialNumber = unpad(info.Label), unpad(info.SerialNumber)
@@ -168,9 +170,9 @@ func unpad(field string) string { return strings.TrimRight(field, " \x00") }
 func (c *connection) describe() seal.Description {
 	version := c.token.FirmwareVersion
 	if slot, err := c.module.GetSlotInfo(c.slot); err == nil && version == (p11.Version{}) {
-		// Prefer the slot's hardware version, which is where NSS reports its version. The library
-		// version is only a fallback, because the p11-kit proxy replaces it with the proxy's own
-		// version.
+		// Prefer the slot's hardware version, because NSS (a software token) reports its version
+		// there. Use the library version only as a fallback, because behind p11-kit it is the
+		// version of the p11-kit proxy.
 		version = slot.HardwareVersion
 	}
 	if info, err := c.module.GetInfo(); err == nil && version == (p11.Version{}) {
@@ -215,8 +217,8 @@ type session struct {
 	handle p11.SessionHandle
 }
 
-// withSession runs f in a session. It closes the session after an error, because an operation may
-// still be active in it.
+// withSession runs f in a session. If f fails, withSession closes the session instead of reusing
+// it, because a PKCS#11 operation may still be active in that session.
 func (c *connection) withSession(f func(session) error) (err error) {
 	handle, ok := <-c.idle
 	if !ok {
@@ -271,8 +273,8 @@ func (s session) attribute(object p11.ObjectHandle, which uint) ([]byte, error) 
 	return values[0].Value, nil
 }
 
-// ping checks that the token responds by requesting random bytes, which a module can't serve from a
-// cache.
+// ping checks that the token responds. It requests random bytes, because a PKCS#11 module can't
+// serve those from a cache.
 func (s session) ping() error {
 	_, err := s.module.GenerateRandom(s.handle, 16)
 	if err = classify("random numbers", err); unsupported(err) {

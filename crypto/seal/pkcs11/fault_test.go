@@ -67,7 +67,7 @@ func find(t *testing.T, ctx *p11.Ctx, s p11.SessionHandle, label string) []p11.O
 	return found
 }
 
-// plant creates an AES key as another application would.
+// plant creates an AES key directly in the token, bypassing the seal, as another application would.
 func plant(t *testing.T, ctx *p11.Ctx, s p11.SessionHandle, label string, extractable, sensitive bool) {
 	t.Helper()
 	_, err := ctx.GenerateKey(s, []*p11.Mechanism{p11.NewMechanism(p11.CKM_AES_KEY_GEN, nil)}, []*p11.Attribute{
@@ -91,8 +91,8 @@ func want(t *testing.T, what string, err error, targets ...error) {
 	}
 }
 
-// used returns a seal with one key and one ciphertext, and a function that checks that both still
-// work.
+// used opens a seal, creates one key in it, and encrypts test data with that key. It returns the
+// seal, and a function that checks that the key and the ciphertext still work.
 func used(t *testing.T, cfg pkcs11.Config) (*pkcs11.Seal, func(t *testing.T)) {
 	t.Helper()
 	s := open(t, cfg)
@@ -366,7 +366,7 @@ func TestLostSessions(t *testing.T) {
 		"all sessions closed": func() error { return ctx.CloseAllSessions(slot) },
 		"logged out":          func() error { return errors.Join(ctx.Logout(session(t, ctx, slot))) },
 	} {
-		// Each operation takes a turn at being the first call after the failure.
+		// Test each operation as the first call after the failure.
 		for op, f := range map[string]func() error{
 			"check": func() error { return nil },
 			"keys": func() error {
@@ -474,7 +474,8 @@ func TestExchangedToken(t *testing.T) {
 	if now, err := os.ReadFile(other.PINFile); err != nil || string(now) == string(pin) {
 		t.Fatal("the same PIN again", err)
 	}
-	// The seal must not try its PIN on the other token. If it did, the error would be ErrPIN.
+	// The seal must not try its PIN on the replacement token. If the seal did, the error would be
+	// ErrPIN instead of ErrIdentity.
 	want(t, "another token", s.Healthy(t.Context()), seal.ErrIdentity)
 	if err := errors.Join(os.RemoveAll(tokens), os.Rename(tokens+".away", tokens)); err != nil {
 		t.Fatal(err)
@@ -545,9 +546,9 @@ func TestKeyDestroyedElsewhere(t *testing.T) {
 	}
 }
 
-// Several callers notice the loss of the sessions at once. The test closes the sessions between
-// calls, not during them, because SoftHSM would free a session that another thread still uses and
-// crash in C_EncryptInit.
+// Several concurrent callers notice at once that the sessions were lost. The test closes the
+// sessions only between calls. During a call, SoftHSM would free a session that another thread
+// still uses, and would crash in C_EncryptInit.
 func TestConcurrentLoss(t *testing.T) {
 	token := provision(t, "hizo")[0]
 	s, check := used(t, config(token))

@@ -52,7 +52,7 @@ func (c *connection) createIdentity() error {
 	if err != nil {
 		return fmt.Errorf("identity attributes: %w", err)
 	}
-	// CKA_DECRYPT and CKA_UNWRAP are left out. They mean nothing for this kind of key, and some
+	// Omit CKA_DECRYPT and CKA_UNWRAP. These attributes do not apply to an ECDSA key, and some
 	// tokens reject them.
 	private := public.Copy()
 	private.AddIfNotPresent(flags(true, p11.CKA_PRIVATE, p11.CKA_SENSITIVE, p11.CKA_SIGN))

@@ -26,8 +26,8 @@ func flags(value bool, types ...uint) (list []*p11.Attribute) {
 	return list
 }
 
-// assertSealed returns an error unless a key's attributes show that it cannot be exported from the
-// HSM token.
+// assertSealed checks that a key's attributes forbid exporting it from the HSM token. Otherwise it
+// returns an error.
 func assertSealed(attribute func(which uint) ([]byte, error)) error {
 	for which, want := range map[uint]byte{p11.CKA_EXTRACTABLE: 0, p11.CKA_SENSITIVE: 1} {
 		value, err := attribute(which)
@@ -55,9 +55,9 @@ func (s session) find(label string) ([]p11.ObjectHandle, error) {
 	if err != nil || len(found) > 0 {
 		return found, err
 	}
-	// An empty result may mean that the session is logged out and cannot see private keys. Check
-	// that it is logged in, and then repeat the search in case the login happened after the first
-	// search.
+	// The search also finds nothing if the session is logged out, because private keys are then
+	// invisible. Check that the session is logged in. Then search again, in case it was logged out
+	// during the first search.
 	if err := s.checkAlive(); err != nil {
 		return nil, err
 	}

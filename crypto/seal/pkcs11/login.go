@@ -34,9 +34,9 @@ func (c *connection) login(cfg Config, pin string) error {
 		return rejected("No login was tried this time, because %s. %s. To try the PIN as it is, delete %s", why,
 			triesLeft(c.token.Flags), mark.marker)
 	}
-	// The token has rejected a PIN before, so few attempts may be left. Log in only if another
-	// rejection can be recorded on disk. Otherwise each restart would retry the wrong PIN until the
-	// token locks.
+	// The token has rejected a PIN before, so few login attempts may be left. Skip the login if a
+	// further rejection could not be recorded on disk. Without that record, each restart would
+	// retry the wrong PIN until the token locks.
 	if c.token.Flags&(p11.CKF_USER_PIN_COUNT_LOW|p11.CKF_USER_PIN_FINAL_TRY) != 0 {
 		if err := mark.writable(); err != nil {
 			return rejected("No login was tried this time, because another rejection could not be recorded: %v", err)
@@ -95,8 +95,8 @@ type rejection struct {
 func (r rejection) digestFiles(key []byte) (paths []string) {
 	runtime, _, _ := strings.Cut(os.Getenv("RUNTIME_DIRECTORY"), ":") // set by systemd
 	dirs := []string{runtime, "/dev/shm"}
-	// Store the digest next to the PIN file only if the PIN file is a regular file. If the PIN
-	// comes from a pipe, its digest must stay off the disk.
+	// Allow the PIN file's directory only if the PIN file is a regular file. A PIN that comes from
+	// a pipe is not on disk, so its digest must not be written to disk either.
 	if info, err := os.Lstat(r.pinFile); err == nil && info.Mode().IsRegular() {
 		dirs = []string{runtime, filepath.Dir(r.pinFile), "/dev/shm"}
 	}
@@ -114,8 +114,8 @@ func (r rejection) digest(key []byte) []byte {
 	return mac.Sum(nil)
 }
 
-// blockReason returns the reason why no login may be attempted with this PIN, or "" if a login is
-// allowed.
+// blockReason reports whether a previously rejected PIN blocks the login. It returns the reason if
+// the login is blocked, and "" if the login is allowed.
 func (r rejection) blockReason() string {
 	key, err := os.ReadFile(r.marker)
 	if errors.Is(err, fs.ErrNotExist) {

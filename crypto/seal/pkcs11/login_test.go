@@ -73,8 +73,9 @@ func TestRejectedPINIsTriedOnce(t *testing.T) {
 	}
 }
 
-// A reboot keeps only the data disk. Afterward the seal knows that a PIN was rejected, but cannot
-// tell whether the configured PIN is still that one.
+// The test simulates a reboot, which keeps the marker file on the data disk but loses the digest of
+// the rejected PIN. The seal then knows that some PIN was rejected, but cannot tell whether the
+// configured PIN is the rejected one.
 func TestRejectionAfterReboot(t *testing.T) {
 	cfg, module := quirky(t, provision(t, "hizo")[0])
 	cfg.RejectionFile = filepath.Join(t.TempDir(), "pin-rejected")

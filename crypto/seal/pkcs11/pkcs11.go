@@ -57,7 +57,7 @@ type Config struct {
 	// Timeout limits one operation, including the wait for a free session. Default 10 s.
 	Timeout time.Duration
 	// MaxSessions is the maximum number of concurrent operations. The default is 8 and the minimum
-	// is 2. Signing is limited to a quarter of the sessions, so that it can't starve other
+	// is 2. Signing may use at most a quarter of the sessions, so that signing can't starve other
 	// operations.
 	MaxSessions int
 }
@@ -92,9 +92,9 @@ type Seal struct {
 	serial      string
 	description seal.Description
 
-	// The `objects` lock is held exclusively while a key is created or destroyed. This prevents two
-	// keys with the same label. It also prevents concurrent searches, which fail with
-	// CKR_GENERAL_ERROR in SoftHSM 2.6.1.
+	// The `objects` lock is held exclusively while a key is created or destroyed. The lock prevents
+	// two keys from getting the same label. It also keeps searches from running during such a
+	// change, which would make them fail with CKR_GENERAL_ERROR in SoftHSM 2.6.1.
 	objects sync.RWMutex
 	can     capabilities // key types that the token supports; guarded by the objects lock
 
@@ -175,8 +175,8 @@ func openWithPIN(cfg Config, pin string) (_ *Seal, err error) {
 			err = s.prepare(conn)
 		}
 		s.mu.Lock()
-		// Discard the connection if s.fatal is set, which means that Open has already timed out and
-		// closed the seal.
+		// Keep the connection only if there was no error and s.fatal is nil. A non-nil s.fatal
+		// means that Open has already timed out and closed the seal.
 		if err = cmp.Or(err, s.fatal); err == nil {
 			s.conn = conn
 		}
@@ -204,8 +204,9 @@ func (s *Seal) prepare(c *connection) (err error) {
 		}
 	}
 	if s.can, err = c.probeCapabilities(); err != nil {
-		// The capability test creates temporary keys, so it can fail on a full token. The token is
-		// still usable if it already holds this node's keys.
+		// The capability test creates temporary keys, so it can fail on a full token. Tolerate that
+		// failure if the token already holds this node's keys. Fail if the keys are missing or the
+		// device has failed.
 		if errors.Is(err, seal.ErrDevice) ||
 			c.withSession(func(s session) error { _, err := s.key(seal.Local); return err }) != nil {
 			return fmt.Errorf("%s: %w", s.cfg.token(), err)
@@ -242,8 +243,8 @@ func (s *Seal) write(ctx context.Context, f func(*connection) error) error {
 	})
 }
 
-// do runs f on the current connection. After a device failure, it reconnects and retries f once,
-// unless the first attempt may have taken effect (unknownOutcomeError).
+// do runs f on the current connection. After a device failure, it reconnects and retries f once. It
+// does not retry after an unknownOutcomeError, because the first call may have taken effect.
 func (s *Seal) do(ctx context.Context, l semaphore, f func(*connection) error) error {
 	if err := ctx.Err(); err != nil {
 		return err
@@ -326,7 +327,8 @@ func (s *Seal) resume(c *connection) error {
 	return nil
 }
 
-// drop closes a connection, unless another caller did so already.
+// drop closes conn if it is still the seal's current connection. Otherwise another caller has
+// already closed it.
 func (s *Seal) drop(conn *connection) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -351,8 +353,9 @@ func (s *Seal) CreateKey(ctx context.Context, h seal.Handle) error {
 	if err := h.Check(); err != nil {
 		return err
 	}
-	// Check under the shared lock whether the key exists, because the exclusive lock waits for all
-	// other calls. The key usually does exist: seal.WriteFile calls CreateKey on every write.
+	// First check whether the key exists while holding only the shared lock, because acquiring the
+	// exclusive lock waits for all other calls. The key usually exists, because seal.WriteFile
+	// calls CreateKey on every write.
 	absent := func(s session) error { return s.checkAbsent(h) }
 	if err := s.read(ctx, absent); err != nil {
 		return err
@@ -378,10 +381,11 @@ func (s *Seal) Wrap(ctx context.Context, h seal.Handle, plaintext, aad []byte) (
 	if len(plaintext) > seal.MaxPlaintext {
 		return nil, fmt.Errorf("wrap: %w", seal.ErrTooLarge)
 	}
-	// Copy the input: after a timeout the call keeps running, while the caller may wipe or reuse
-	// the input.
+	// Copy the input. After a timeout, Wrap returns but the HSM operation keeps running, and the
+	// caller may then wipe or reuse its slices.
 	plaintext, aad = slices.Clone(plaintext), slices.Clone(aad)
-	// A call that has timed out may then encrypt zeros, but its result is discarded anyway.
+	// Wipe the copy on return. An HSM operation that is still running after a timeout may then
+	// encrypt zeros. That is harmless, because its result is discarded.
 	defer clear(plaintext)
 	out := make(chan []byte, 1)
 	err := s.read(ctx, func(s session) error {

@@ -10,9 +10,10 @@ import (
 	"github.com/hizo/hizo/crypto/seal/softhsm"
 )
 
-// provision creates tokens in one directory. A process can use only one token directory at a time,
-// because SoftHSM2 reads its process-wide configuration when the module is initialized. All seals
-// must be closed before the next call, so these tests never run in parallel.
+// provision creates SoftHSM2 tokens in one new directory. A process can use only one token
+// directory at a time, because SoftHSM2 reads its process-wide configuration when the module is
+// initialized. All seals must therefore be closed before the next call to provision, and these
+// tests must not run in parallel.
 func provision(t *testing.T, labels ...string) []softhsm.Token {
 	t.Helper()
 	dir := t.TempDir()

@@ -9,8 +9,8 @@ import (
 	"github.com/hizo/hizo/crypto/seal/softhsm"
 )
 
-// A call is retried once on a new connection after a device error, but never if its outcome is
-// unknown.
+// After a device error, a call is retried once on a new connection. A call that may already have
+// taken effect is not retried.
 func TestRetry(t *testing.T) {
 	token, err := softhsm.Provision(t.TempDir(), "hizo")
 	if errors.Is(err, softhsm.ErrNotInstalled) {

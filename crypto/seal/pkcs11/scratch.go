@@ -41,9 +41,9 @@ func NewScratch(cfg Config) (*Scratch, error) {
 // seal with the same keys, until Clear is called. Once the token has rejected the PIN
 // (seal.ErrPIN), later calls do not try the PIN again.
 func (s *Scratch) Open() (*Seal, error) {
-	// Log in as a separate step, so that Clear knows whether the login succeeded even if opening
-	// the seal fails. After a successful login, Clear must delete the keys. After a rejected PIN,
-	// it must not log in again.
+	// Log in separately before opening the seal, to record whether the login succeeded even if
+	// opening the seal fails. Clear needs that information. After a successful login, Clear must
+	// delete the keys. After a rejected PIN, Clear must not try to log in again.
 	var found seal.Description
 	if err := s.withLogin(func(s session) error { found = s.describe(); return nil }); err != nil {
 		return nil, err
@@ -99,8 +99,8 @@ func (s *Scratch) withLogin(f func(session) error) error {
 	return err
 }
 
-// deleteOwn searches for objects by class and label, and deletes those whose label has the
-// connection's prefix.
+// deleteOwn finds the objects with the given class and label (see session.search). It deletes only
+// the objects whose label starts with this connection's key prefix.
 func (s session) deleteOwn(class uint, wanted string) error {
 	found, err := s.search(class, wanted)
 	for _, object := range found {

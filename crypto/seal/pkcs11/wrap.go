@@ -41,8 +41,8 @@ func (s session) wrap(k key, plaintext, aad []byte) ([]byte, error) {
 	if err != nil {
 		return nil, classify(needGCM, err)
 	}
-	// Check that the token used the given IV. AWS CloudHSM overwrites the IV with its own, and a
-	// Luna HSM in FIPS mode appends its own IV to the output.
+	// Check that the token used the IV (nonce) that it was given. AWS CloudHSM replaces the IV with
+	// one that it generates. A Luna HSM in FIPS mode appends a generated IV to the output.
 	if len(sealed) != len(plaintext)+seal.TagSize || !bytes.Equal(params.IV(), nonce) {
 		return nil, &seal.UnsupportedError{Lacks: needGCM, Err: errors.New("it chose another IV or length")}
 	}

@@ -25,7 +25,7 @@ var (
 		"directory that remembers a rejected PIN, and keys in a TPM, from one run to the next")
 )
 
-// token is a real token, which may hold the keys of other applications.
+// token is a real HSM token or TPM under test. It may also hold the keys of other applications.
 type token struct {
 	module   string
 	open     func() (seal.Seal, error)
@@ -74,8 +74,8 @@ func (tok token) device(t *testing.T) sealtest.Device {
 	}}
 }
 
-// TestToken runs the suite on the token that the flags name, and prints a line for the table in
-// docs/operate/hsm.md.
+// TestToken runs the seal test suite on the token that the command-line flags select. It prints a
+// row for the table in docs/operate/hsm.md.
 func TestToken(t *testing.T) {
 	tok := chosenToken(t)
 	// After a signal, the running test finishes and removes its keys, and no further test starts.

@@ -166,8 +166,8 @@ func provision(dir, label string, given *string) (_ Token, err error) {
 	if given != nil {
 		pin = *given
 	} else if err := durable.WriteFile(t.PINFile, []byte(pin+"\n")); err != nil {
-		// The PIN file is written before the token is created, so that a crash in between cannot
-		// leave a token whose PIN is lost.
+		// Writing the PIN file failed. The file is written before the token is created, so that a
+		// crash between the two steps cannot leave a token whose PIN is lost.
 		return Token{}, err
 	}
 	if err := ctx.InitToken(free.id, soPIN, label); err != nil {
@@ -240,8 +240,8 @@ type slot struct {
 	pinSet bool
 }
 
-// list returns the module's slots, keyed by the label of their token. The slot that is free for a
-// new token has the key "".
+// list returns the module's slots, keyed by the label of each slot's token. The map key "" holds
+// the free slot, in which a new token can be created.
 func list(ctx *pkcs11.Ctx) (map[string]slot, error) {
 	ids, err := ctx.GetSlotList(true)
 	if err != nil {

@@ -128,7 +128,7 @@ func (s *Seal) load(content []byte) error {
 	return nil
 }
 
-// write replaces the key file. The caller must hold s.mu, unless the caller is Open.
+// write replaces the key file. Every caller except Open must hold s.mu.
 func (s *Seal) write(keys map[seal.Handle][]byte) error {
 	identity, err := x509.MarshalPKCS8PrivateKey(s.identity.key)
 	if err != nil {

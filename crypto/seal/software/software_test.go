@@ -87,7 +87,7 @@ func TestOpenRejects(t *testing.T) {
 		if !errors.Is(err, software.ErrFile) {
 			t.Errorf("%s: %v", name, err)
 		}
-		// A damaged file is never replaced by a new identity.
+		// Open must not overwrite a damaged file with a new identity key.
 		if now, err := os.ReadFile(path); err != nil || string(now) != content {
 			t.Errorf("%s: the file changed", name)
 		}

@@ -31,8 +31,8 @@ type TPM struct {
 	Socket string
 
 	dir string
-	// temporary directory for the socket, used if the state directory's path is too long for a
-	// socket
+	// temp is a temporary directory for the socket. It is used only if a socket path inside the
+	// state directory would be too long.
 	temp    string
 	process *os.Process
 	done    chan struct{} // closed when the process has ended
@@ -61,7 +61,7 @@ func Start(dir string) (*TPM, error) {
 	}
 	t := &TPM{dir: dir, Socket: filepath.Join(dir, "socket")}
 	if len(t.Socket) > maxSocketPath {
-		// Use /tmp, because the path of $TMPDIR may also be too long for a socket.
+		// Use /tmp instead of $TMPDIR, because a socket path inside $TMPDIR could also be too long.
 		if t.temp, err = os.MkdirTemp("/tmp", "hizo-swtpm"); err != nil {
 			return nil, err
 		}

@@ -24,8 +24,8 @@ const MaxPCR = 23
 
 const (
 	approvalAlgorithm = "ecdsa-p256-sha256"
-	// policyRef is signed as part of each approval, so that a signature created for another program
-	// cannot serve as an approval.
+	// policyRef is included in the signed data of each boot state approval. It prevents a signature
+	// that was created for another program from serving as an approval.
 	policyRef = "hizo/seal/tpm/boot/v1"
 )
 

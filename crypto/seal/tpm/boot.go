@@ -9,11 +9,12 @@ import (
 	"github.com/google/go-tpm/tpm2"
 )
 
-// Boot binds a seal to the machine's boot state, as measured by a set of PCRs. The TPM releases the
-// password of the seal's keys only if the Approver key has signed the current PCR values. This is
-// checked only once, in Open.
+// Boot binds a seal to the machine's boot state, as measured by a set of PCRs. The seal's keys are
+// protected by a password. The TPM releases that password only if the Approver key has signed the
+// current PCR values. The boot state is checked only once, in Open.
 type Boot struct {
-	// P-256 key that verifies approvals; can't be changed after the seal is created
+	// Approver is the P-256 public key that verifies approvals of boot states. It can't be changed
+	// after the seal is created.
 	Approver  *ecdsa.PublicKey
 	PCRs      []uint // PCR numbers (0 to 23) in the SHA-256 bank; may be changed later
 	Approvals string // path of a file with one approval (see Approve) per line; not secret
@@ -34,8 +35,8 @@ func (e *BootError) Error() string {
 		"where the approver's key is, and add its output to %s", e.State, e.Approvals)
 }
 
-// The `bound` type holds the password of the seal's keys when the seal is restricted to approved
-// boot states. The password is stored as a TPM sealed data object. That object's policy is
+// The `bound` type is used when the seal is restricted to approved boot states. It holds the
+// password that protects the seal's keys, as a TPM sealed data object. The object's policy is
 // TPM2_PolicyAuthorize with the approver's key.
 type bound struct {
 	Parent   []byte `json:"parent"`   // TPM name (hash) of the storage key that encrypts Password

@@ -21,7 +21,7 @@ func newApprover(t *testing.T) *ecdsa.PrivateKey {
 	return key
 }
 
-// approveNow approves the present boot state.
+// approveNow signs an approval for the TPM's current PCR values (its boot state).
 func approveNow(t *testing.T, cfg Config, key *ecdsa.PrivateKey) BootState {
 	state, err := ReadBootState(cfg)
 	must(t, err)
@@ -67,8 +67,9 @@ func TestPCRsChanged(t *testing.T) {
 	}
 	says(t, tryOpen(Config{Device: cfg.Device, File: cfg.File}), ErrBinding, "undo that change")
 
-	// The TPM itself must reject two attacks: a state file that was edited to name another
-	// approver, and a program that claims the old PCR values.
+	// The TPM itself must reject two attacks. In the first, the state file is edited to name
+	// another approver key. In the second, a program falsely claims that the PCRs still have their
+	// old, approved values.
 	theirs := Config{Device: cfg.Device, File: cfg.File + ".edited", Boot: &Boot{
 		&otherApprover.PublicKey, cfg.Boot.PCRs, cfg.Boot.Approvals,
 	}}

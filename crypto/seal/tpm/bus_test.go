@@ -49,8 +49,8 @@ func relay(client io.ReadWriter, cfg Config, through tap) {
 	}
 }
 
-// tapped returns a copy of cfg that reaches the TPM through a tap, and a function that sets the
-// tap.
+// tapped puts a proxy in front of the TPM. It returns a copy of cfg that connects through the
+// proxy, and a function that sets the proxy's command interceptor (a tap).
 func tapped(t *testing.T, cfg Config) (Config, func(tap)) {
 	dir, err := os.MkdirTemp("/tmp", "tap") // keeps the path short enough for a Unix socket
 	must(t, err)
@@ -71,9 +71,9 @@ func tapped(t *testing.T, cfg Config) (Config, func(tap)) {
 	return cfg, func(next tap) { current.Store(next) }
 }
 
-// cutAt returns a tap that breaks the connection at command number step/2. For an even step it
-// breaks before the command is sent, and for an odd step before the response arrives. If `lasting`
-// is true, the connection stays broken.
+// cutAt returns a tap that breaks the TPM connection at the given step. Each command has two steps:
+// the even step is before the command is sent, and the odd step is before its response arrives. If
+// `lasting` is true, all later steps fail too.
 func cutAt(step int, lasting bool) tap {
 	now := -1
 	cut := func() bool { now++; return now == step || lasting && now > step }
@@ -103,8 +103,8 @@ func execute[R any](t *testing.T, cfg Config, command tpm2.Command[R, *R]) (r *R
 	return r
 }
 
-// holds checks that the TPM has n keys, sessions and NV indexes in total, not counting its storage
-// key. One seal accounts for three.
+// holds checks that the total number of keys, sessions and NV indexes in the TPM is n, excluding
+// the storage key. Each seal uses three of these objects.
 func holds(t *testing.T, cfg Config, n int) {
 	t.Helper()
 	var all []tpm2.TPMHandle
@@ -137,8 +137,8 @@ func tryOpen(cfg Config) error {
 	return s.Close()
 }
 
-// remember wraps a record with the given seal. The returned function checks that a seal can unwrap
-// this record and signs with the same identity key.
+// remember encrypts test data with the seal `first`. The returned function checks that another seal
+// can decrypt that data, and has the same identity key as `first`.
 func remember(t *testing.T, first *Seal) (intact func(*Seal) error) {
 	t.Helper()
 	must(t, first.CreateKey(t.Context(), "kept"))

@@ -28,8 +28,8 @@ type conn struct {
 	device io.ReadWriteCloser
 }
 
-// withConn opens the TPM device, runs f, and closes the device. The caller must hold the s.turn
-// semaphore, or be the only user of s.
+// withConn opens the TPM device, runs f, and closes the device. The caller must either hold s.turn,
+// the semaphore that serializes TPM access, or be the only user of s.
 func (s *Seal) withConn(f func(*conn) error) error {
 	device, err := dial(s.cfg)
 	switch {
@@ -95,8 +95,9 @@ func session(password []byte, options ...tpm2.AuthOption) tpm2.Session {
 	return tpm2.HMAC(tpm2.TPMAlgSHA256, 16, append(options, tpm2.Auth(password))...)
 }
 
-// authorize returns the authorization for one command that uses a key or the NV index. The TPM
-// session needs no salt, because the password is random and can't be guessed.
+// authorize returns the authorization for one command that uses the key or NV index o. The TPM
+// session is not salted. A salt would protect a weak password from guessing, but this password is
+// random.
 func (c *conn) authorize(o object, options ...tpm2.AuthOption) tpm2.AuthHandle {
 	return tpm2.AuthHandle{Handle: o.Handle, Name: o.named().Name, Auth: session(c.password, options...)}
 }
@@ -105,9 +106,9 @@ func (c *conn) authorize(o object, options ...tpm2.AuthOption) tpm2.AuthHandle {
 // manager or the next call to conn.sweep unloads leftovers.
 func (c *conn) flush(h tpm2.TPMHandle) { _, _ = tpm2.FlushContext{FlushHandle: h}.Execute(c) }
 
-// sweep unloads the keys and sessions that an interrupted operation left in the TPM, which has room
-// for only three of each. This cannot affect other programs: either a resource manager hides their
-// handles, or this program has exclusive use of the TPM.
+// sweep unloads the keys and sessions that an interrupted operation left in the TPM. The TPM has
+// room for only three loaded keys and three sessions. sweep cannot affect other programs: either a
+// resource manager hides their handles, or this program has exclusive use of the TPM.
 func (c *conn) sweep() {
 	for _, kind := range []tpm2.TPMHT{tpm2.TPMHTTransient, tpm2.TPMHTHMACSession} {
 		loaded, _ := c.handles(kind) // if the TPM has failed, the next command reports it

@@ -22,7 +22,8 @@ var (
 	// ErrFile means that the state file can't be parsed.
 	ErrFile = errors.New("the state file is damaged or from a newer version of Hizo; put the right file or version back, or " + rejoinAdvice)
 	// ErrLockout means that the TPM's dictionary attack protection is blocking the use of the
-	// storage key. This can happen if another program created that key.
+	// storage key, the parent of the seal's keys. A lockout is possible if another program created
+	// the storage key.
 	ErrLockout = errors.New("the TPM is in lockout after wrong passwords or power losses; " +
 		"wait until that ends, or run `tpm2_dictionarylockout --clear-lockout`")
 	// ErrOwner means that the password of the owner hierarchy is missing or wrong.
@@ -40,8 +41,8 @@ func isAny(err error, codes ...tpm2.TPMRC) bool {
 	return slices.ContainsFunc(codes, func(code tpm2.TPMRC) bool { return errors.Is(err, code) })
 }
 
-// explainError adds an explanatory error to TPM response codes that mean the same for every command
-// (TPM 2.0 Library, Part 2, section 6.6).
+// explainError wraps a TPM error in an error that explains its cause. It handles only the response
+// codes that have the same meaning for every command (TPM 2.0 Library, Part 2, section 6.6).
 func explainError(err error) error {
 	var meaning error
 	switch {

@@ -56,9 +56,9 @@ func TestRestartUnderLoad(t *testing.T) {
 	restarts(t, open(t, cfg), chip.PowerOff, func() { must(t, chip.PowerOn()) })
 }
 
-// The test uses a pseudo-terminal in place of the kernel's resource manager, which would need a TPM
-// driver. This character device disappears in the middle of an operation and is replaced by a new
-// one, while the TPM keeps running.
+// The test simulates the kernel's TPM resource manager with a pseudo-terminal, because the real one
+// needs a TPM driver. The pseudo-terminal disappears in the middle of an operation and is replaced
+// by a new one, while the TPM keeps running.
 func TestResourceManagerRestartUnderLoad(t *testing.T) {
 	_, direct := machine(t)
 	cfg := Config{Device: filepath.Join(t.TempDir(), "tpmrm0"), File: direct.File}
@@ -140,7 +140,8 @@ func TestAnotherNodesTPM(t *testing.T) {
 	says(t, tryOpen(Config{Device: theirs.Device, File: cfg.File}), ErrOtherTPM, "start the node on its own TPM")
 	must(t, intact(open(t, cfg)))
 
-	// Even at the same handles, the other node's keys are neither used nor removed.
+	// Edit the state file to point at the TPM handles of the other node's keys. The seal must still
+	// neither use nor remove those keys.
 	file, err := readState(cfg.File)
 	must(t, err)
 	file.Identity.Handle, file.Wrapping.Handle, file.Index = other.state.Identity.Handle, other.state.Wrapping.Handle,

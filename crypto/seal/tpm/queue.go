@@ -11,10 +11,10 @@ import (
 
 // semaphore admits one caller at a time, in order of arrival. A nil semaphore admits every caller.
 //
-// A TPM runs one command at a time, so every operation acquires the Seal.turn semaphore. Before
-// that, signing, wrapping and attestation each acquire their own semaphore. This way, at most one
-// operation of each kind waits for Seal.turn, and no kind can starve the others or the health
-// checks.
+// A TPM runs one command at a time, so all operations share the Seal.turn semaphore. Signing,
+// wrapping and attestation each have an additional semaphore, which they acquire first. As a
+// result, at most one operation of each kind waits for Seal.turn. No kind can starve the other
+// kinds or the health checks.
 type semaphore chan struct{}
 
 func (l semaphore) enter(ctx context.Context) bool {
@@ -82,9 +82,9 @@ func (s *Seal) timeoutError(ctx context.Context) error {
 	return fmt.Errorf("%w (%w)", seal.ErrBusy, ctx.Err())
 }
 
-// run calls f, and retries once if f fails. Before the retry, it checks that the TPM still matches
-// the state file. The TPM may have restarted, been replaced, or completed a write whose response
-// was lost.
+// run calls f, and retries once if f fails. Before the retry, run checks that the TPM still matches
+// the state file. The check is needed because the TPM may have restarted, been replaced, or
+// completed a write whose response was lost.
 func (s *Seal) run(ctx context.Context, f func(*conn) error) (err error) {
 	if s.lock == nil {
 		return seal.ErrClosed

@@ -27,8 +27,8 @@ func keyTemplate(kind tpm2.TPMAlgID, parameters tpm2.TPMUPublicParms) tpm2.TPMTP
 	return tpm2.TPMTPublic{Type: kind, NameAlg: tpm2.TPMAlgSHA256, Parameters: parameters,
 		ObjectAttributes: tpm2.TPMAObject{
 			FixedTPM: true, FixedParent: true, SensitiveDataOrigin: true, UserWithAuth: true, SignEncrypt: true,
-			// disable the dictionary attack lockout, which counts each power loss as a wrong
-			// password
+			// NoDA exempts the key from the TPM's dictionary attack lockout, which treats each
+			// power loss as a wrong password.
 			NoDA: true,
 		}}
 }
@@ -105,7 +105,8 @@ func (c *conn) provision() error {
 	}
 	h := firstKey + rand.N(keyRange-1)
 	c.state.Identity, c.state.Wrapping = object{h, identity.Name}, object{h + 1, wrapping.Name}
-	// save the handles first, so that the keys can be removed after a crash
+	// Write the handles to the state file before persisting the keys in the TPM, so that the keys
+	// can be found and removed after a crash.
 	if err := c.state.write(c.cfg.File); err != nil {
 		return err
 	}
@@ -217,8 +218,8 @@ func (c *conn) storageKey() (storage, error) {
 	return storage{object{storageHandle, name.Buffer}, tpm2.Salted(storageHandle, *public)}, nil
 }
 
-// makeStorageKey creates the storage key and persists it in the TPM. Otherwise the key would have
-// to be derived again at each start, which requires the owner password.
+// makeStorageKey creates the storage key and persists it in the TPM. If the key were not persisted,
+// every start would have to derive it again, which requires the owner password.
 func (c *conn) makeStorageKey(password []byte) (storage, error) {
 	r, err := tpm2.CreatePrimary{PrimaryHandle: owner(password), InPublic: tpm2.New2B(tpm2.ECCSRKTemplate)}.Execute(c)
 	if err != nil {
@@ -238,8 +239,9 @@ type blob struct {
 	Private []byte `json:"private"`
 }
 
-// create creates a key, or a sealed data object if the `data` argument is set. It does not load the
-// result, because some TPMs lack the TPM2_CreateLoaded command.
+// create creates a TPM key. If the `data` argument is set, it creates a sealed data object instead.
+// It does not load the result into the TPM, because some TPMs lack the combined TPM2_CreateLoaded
+// command.
 func (c *conn) create(parent storage, template tpm2.TPMTPublic, password, data []byte) (blob, error) {
 	r, err := tpm2.Create{
 		ParentHandle: parent.use(parent.salt, encryptBoth), InPublic: tpm2.New2B(template),

@@ -31,14 +31,15 @@ type state struct {
 	Unfinished bool   `json:"unfinished,omitempty"`
 	Identity   object `json:"identity"`
 	Wrapping   object `json:"wrapping"`
-	// handle of the NV index (nonvolatile TPM storage) that holds the key that encrypts the Table
-	// field
+	// Index is the handle of an NV index (nonvolatile TPM storage). The NV index holds the
+	// encryption key for the Table field.
 	Index tpm2.TPMHandle `json:"index"`
 	// Password protects the identity key, the wrapping key and the NV index. It is empty if Bound
 	// is set, because Bound then holds the password.
 	Password []byte `json:"password,omitempty"`
 	Bound    *bound `json:"bound,omitempty"`
-	// encrypted JSON map from key names to 32-byte salts: nonce(12) ciphertext tag(16)
+	// Table is an encrypted JSON map from key names to 32-byte salts. Its layout is nonce(12)
+	// ciphertext tag(16).
 	Table []byte `json:"table"`
 }
 
@@ -97,8 +98,8 @@ func (c *conn) findIndex() (object, error) {
 	return object{c.state.Index, r.NVName.Buffer}, nil
 }
 
-// load checks that the TPM has the keys named in c.state, and decrypts the table of salts with the
-// key from the NV index.
+// load checks that the TPM has the keys named in c.state. It then decrypts c.state.Table, which
+// holds a salt for each seal.Handle. The decryption key comes from the TPM's NV index.
 func (c *conn) load() error {
 	for _, key := range []object{c.state.Identity, c.state.Wrapping} {
 		if _, err := c.readPublic(key); err != nil {
@@ -148,9 +149,9 @@ func (c *conn) load() error {
 	return ErrOldFile
 }
 
-// writeTable encrypts the salts under a new key and writes them to a new state file. It then
-// commits the change by storing that key in the TPM's NV index. From then on, only the new state
-// file is valid.
+// writeTable encrypts the table of salts under a new key, and writes the encrypted table to a new
+// state file. It then commits the change by storing the new key in the TPM's NV index. After that,
+// only the new state file can be decrypted.
 func (c *conn) writeTable(salts map[seal.Handle][]byte) error {
 	table, err := json.Marshal(salts)
 	if err != nil {

@@ -45,8 +45,8 @@ const DefaultDevice = "/dev/tpmrm0"
 type Config struct {
 	// Device is a character device, or the Unix socket of a software TPM. Default: DefaultDevice.
 	Device string
-	// File is the path of the state file, which has mode 0600. Unless Boot is set, anyone who can
-	// read this file and open Device can use the keys.
+	// File is the path of the state file, which has mode 0600. If Boot is nil, anyone who can read
+	// this file and open Device can use the keys.
 	File string
 	// OwnerPasswordFile is the path of a file with the TPM's owner password, if the TPM has one.
 	// The file is read only when a seal is created or removed.
@@ -76,10 +76,11 @@ type Seal struct {
 	description seal.Description
 
 	turn, signing, wrapping, proving semaphore
-	// time at which the oldest unanswered command was sent to the TPM; nil if there is none
+	// pendingSince is the time at which the oldest pending command was sent to the TPM. It is nil
+	// if no command is waiting for a response.
 	pendingSince atomic.Pointer[time.Time]
 
-	// The following fields are guarded by the turn semaphore.
+	// The following fields are guarded by Seal.turn, the semaphore that serializes TPM access.
 	lock     *os.File // lock file; nil after Close
 	state    state
 	password []byte                 // password of the keys and the NV index
@@ -230,8 +231,8 @@ func (s *Seal) Unwrap(ctx context.Context, h seal.Handle, ciphertext, aad []byte
 		err, rejoinAdvice)
 }
 
-// mac returns the seal.MAC for a handle, which computes TPM2_HMAC(wrapping key, the handle's salt
-// || message).
+// mac returns the seal.MAC function for h. The function computes TPM2_HMAC with the wrapping key,
+// over h's salt followed by the message.
 func (s *Seal) mac(ctx context.Context, h seal.Handle) seal.MAC {
 	return func(message []byte) ([]byte, error) {
 		return call(ctx, s, s.wrapping, func(c *conn) ([]byte, error) {
@@ -261,8 +262,9 @@ func (c *conn) hmac(message []byte) ([]byte, error) {
 func (s *Seal) CreateKey(ctx context.Context, h seal.Handle) error {
 	salt := random(32)
 	return s.change(ctx, h, func(salts map[seal.Handle][]byte) error {
-		// This function is retried after a TPM error. If h already has the salt generated above,
-		// then the first attempt succeeded and only the TPM's response was lost.
+		// This callback runs again after a TPM error. If h already has the salt generated above,
+		// the first run succeeded and only the TPM's response was lost. Only a different salt means
+		// that the key existed before.
 		if old, ok := salts[h]; ok && !bytes.Equal(old, salt) {
 			return fmt.Errorf("%s: %w", h, seal.ErrKeyExists)
 		}
@@ -304,8 +306,9 @@ func (s *Seal) Keys(ctx context.Context) ([]seal.Handle, error) {
 	})
 }
 
-// Healthy implements seal.Seal. Under load, at most one signing, one wrapping and one attestation
-// operation can be ahead of it in the queue. It returns the errors documented on the Seal type.
+// Healthy implements seal.Seal. Even under load, the check waits for at most three operations: one
+// each of signing, wrapping and attestation. Healthy returns the errors documented on the Seal
+// type.
 func (s *Seal) Healthy(ctx context.Context) error {
 	_, err := call(ctx, s, nil, (*conn).identityKey)
 	return err

@@ -94,8 +94,9 @@ func TestOwnerPassword(t *testing.T) {
 	}
 }
 
-// testdata/v1 has the state of a software TPM, the state files of one seal with and one without
-// boot binding, and a record from each. Every release must be able to open them.
+// testdata/v1 holds the state of a software TPM with two seals. One seal is restricted to approved
+// boot states, and the other is not. The directory also holds a state file and a ciphertext for
+// each seal. Every release must be able to open both seals and decrypt both ciphertexts.
 func TestFormatV1(t *testing.T) {
 	machine(t) // skips the test if swtpm is missing
 	dir := t.TempDir()

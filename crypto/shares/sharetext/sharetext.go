@@ -43,7 +43,8 @@ func Encode(share []byte) (string, error) {
 
 // Decode parses the text form of a share, ignoring surrounding white space. The caller wipes the
 // result, which has Size bytes. A wrong length, prefix or checksum causes ErrText. Errors never
-// quote the input or wrap a bech32 error, which could reveal the share's checksum.
+// quote the input. They also never wrap an error from package bech32, because such an error could
+// reveal the share's checksum.
 func Decode(text string) ([]byte, error) {
 	text = strings.TrimSpace(text)
 	if len(text) != textSize {
@@ -61,9 +62,9 @@ func Decode(text string) ([]byte, error) {
 	return share, nil
 }
 
-// Confirmation returns a 32-byte code with which a key holder proves that they can read the share.
-// The code is a SHA-256 hash of the share. The share contains 252 random bits, so it can't be
-// guessed from the code.
+// Confirmation returns a 32-byte code that a key holder submits to prove that they can read their
+// share. The code is a SHA-256 hash of the share. The share can't be guessed from the code, because
+// the share contains 252 random bits.
 func Confirmation(share []byte) []byte {
 	sum := sha256.Sum256(aad.AppendBytes(aad.AppendString(nil, "hizo/share/confirm/v1"), share))
 	return sum[:]

@@ -76,7 +76,7 @@ func (k *blockBuilder) encodeLeaf(r *Record) []byte {
 }
 
 // recentLeaves returns the encoded records of the block that starts at record number `first`. It
-// returns nil unless all of them are still in the ring buffer. The `size` argument is the number of
+// returns nil if any of them is no longer in the ring buffer. The `size` argument is the number of
 // records in the log.
 func (k *blockBuilder) recentLeaves(first, size uint64) [][]byte {
 	if first < k.since || size-first > uint64(len(k.recent)) {
@@ -167,8 +167,8 @@ func decodeBlock(first uint64, data []byte) (*block, error) {
 	return p, nil
 }
 
-// readColumn reads one column of a block, and returns a reader of the column's distinct values. It
-// sets of[i] to the index of record i's value among them.
+// readColumn reads one column of a block. It returns a reader for the column's list of distinct
+// values. For each record i, it sets of[i] to the position of the record's value in that list.
 func (d *leafReader) readColumn(of *[BlockSize]byte) leafReader {
 	texts := d.readBytes()
 	d.failed = d.failed || len(d.rest) < BlockSize

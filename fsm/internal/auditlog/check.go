@@ -65,8 +65,8 @@ func (c *Checker) reportf(format string, args ...any) {
 	c.problems = append(c.problems, fmt.Errorf(format, args...))
 }
 
-// checkBlocks verifies each block's Bloom filter. It also verifies the separately stored copies of
-// the block's records that are exempt from pruning.
+// checkBlocks verifies each block's Bloom filter. Records that are exempt from pruning also have a
+// copy outside their block, and checkBlocks verifies those copies too.
 func (l *Reader) checkBlocks() error {
 	return l.each(prefixIndex, l.Dropped, l.InBlocks, false, func(first uint64, filter []byte) error {
 		p, err := l.readBlock(first)

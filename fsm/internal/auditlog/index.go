@@ -48,7 +48,8 @@ func (q *Query) matchesWhere(text []byte) bool {
 	var r Record
 	rest := leafReader{rest: text}
 	rest.readTrailer(&r)
-	// treat a malformed record as a match, so that ParseLeaf reports it later
+	// Treat a malformed record as a match, so that the search decodes it and ParseLeaf reports the
+	// error.
 	match = rest.failed || q.Where(r)
 	if len(q.whereCache) == maxWhereCache {
 		clear(q.whereCache)
@@ -59,8 +60,9 @@ func (q *Query) matchesWhere(text []byte) bool {
 	return match
 }
 
-// seenRecords holds a 64-bit hash of each record that a search has returned. The seed is random, so
-// an attacker cannot hide a record by causing a collision.
+// seenRecords holds a 64-bit hash of each audit record that a search has returned, so that the
+// search can skip duplicates. The hash seed is random, so an attacker cannot hide a record by
+// causing a collision.
 type seenRecords struct {
 	seed   maphash.Seed
 	hashes map[uint64]bool
@@ -68,15 +70,16 @@ type seenRecords struct {
 	last   [columns]hashedTexts
 }
 
-// hashedTexts caches the hashes of one column's values in the previous block, because consecutive
-// blocks often contain the same values.
+// hashedTexts caches the hashes of one column's values from the previously searched block. The
+// cache helps because consecutive blocks often contain the same values.
 type hashedTexts struct {
 	stored []byte
 	hashes [BlockSize]uint64
 }
 
-// keepNew returns the row numbers in `rows` whose records have not been seen before. If the block
-// contains duplicates, only the newest is returned. Both lists are ordered oldest first.
+// keepNew filters `rows`, a list of row numbers in a block, and keeps the rows whose records the
+// search has not seen before. Of several identical records in the block, it keeps only the newest.
+// The input and the result are ordered oldest first.
 func (y *seenRecords) keepNew(public []byte, rows []int) (kept []int, _ error) {
 	d := leafReader{rest: public[1:]}
 	var ofRow [BlockSize]uint64
@@ -123,8 +126,8 @@ func matchesName[T string | []byte](names []string, text T) bool {
 func (q *Query) matches(r Record) bool {
 	named := matchesName(q.Principals, r.Principal) && matchesName(q.Actions, r.Action) &&
 		matchesName(q.Resources, r.Resource)
-	// Give q.Where only the fields listed here, so that it gets the same input as for records that
-	// are stored in blocks.
+	// Pass only these fields to q.Where. The other search path, for records packed into blocks,
+	// decodes only these fields, and both paths must give q.Where the same input.
 	return named && (q.Where == nil || q.Where(Record{
 		Version: r.Version, Decision: r.Decision, Policies: r.Policies, Outcome: r.Outcome, Detail: r.Detail,
 		Count: r.Count, Generation: r.Generation,
@@ -145,9 +148,9 @@ func (q *Query) visitMatches(r Record, visit func(Record) error) error {
 	return nil
 }
 
-// matchesPart reports whether any of a record's additional actions (Record.Parts) matches q,
-// ignoring q.Principals. The `text` argument holds the record's encoded fields from Version on. The
-// `parts` argument holds only the encoded Record.Parts.
+// matchesPart reports whether any of a record's additional actions (Record.Parts) matches q. It
+// ignores q.Principals. The `text` argument is the end of the encoded record, starting at the
+// Version field. The `parts` argument is only the encoded Record.Parts.
 func (q *Query) matchesPart(text, parts []byte) (named bool) {
 	eachPartName(parts, func(action, resource []byte) {
 		named = named || matchesName(q.Resources, resource) && matchesName(q.Actions, action)
@@ -170,8 +173,9 @@ func (q *Query) matchingRows(rows []int, public []byte) ([]int, error) {
 		return nil, err
 	}
 	d, names := leafReader{rest: public[1:]}, q.names()
-	// A row matches in two cases. Either the record's own fields match (`excluded` is false), or
-	// the principal and one of Record.Parts match (`otherPrincipal` is false and `byPart` is true).
+	// These arrays have one element per row. A row matches if the record's own fields match
+	// (`excluded` is false). It also matches if the principal matches (`otherPrincipal` is false)
+	// and one of the record's Parts matches (`byPart` is true).
 	var excluded, otherPrincipal, byPart [BlockSize]bool
 	filtered := len(q.Actions) > 0 || len(q.Resources) > 0 || q.Where != nil
 	for c := range columns {
@@ -210,8 +214,8 @@ func (q *Query) matchingRows(rows []int, public []byte) ([]int, error) {
 }
 
 // publicParts returns a function that reads the unencrypted data of a block. The data is valid
-// until the function is called again. The function reuses one iterator, which makes it much faster
-// than Reader.get for blocks that are read in descending order.
+// until the function is called again. The function reuses one Pebble iterator. When blocks are read
+// in descending order, that is much faster than calling Reader.get for each block.
 func (l *Reader) publicParts() (read func(first uint64) ([]byte, error), _ io.Closer, _ error) {
 	it, err := l.db.NewIter(&pebble.IterOptions{
 		LowerBound: db.NumberedKey(prefixBlock, 0), UpperBound: db.NumberedKey(prefixBlock, l.InBlocks),
@@ -232,9 +236,9 @@ func (l *Reader) publicParts() (read func(first uint64) ([]byte, error), _ io.Cl
 	}, it, err
 }
 
-// searchBlock returns the rows of a block that match q, oldest first. If any row matches, it also
-// returns the decoded block. If the `known` argument is not nil, records that are already in that
-// set are skipped.
+// searchBlock returns the row numbers of the block's records that match q, oldest first. If any row
+// matches, it also returns the decoded block. If `known` is not nil, searchBlock skips the records
+// that are already in `known`.
 func (l *Reader) searchBlock(
 	first uint64, read func(uint64) ([]byte, error), q *Query, known *seenRecords, buffer []int,
 ) (p *block, rows []int, _ error) {
@@ -273,9 +277,9 @@ func newTerm(column int) term { return term(14695981039346656037).add(byte(colum
 
 func (t term) add(b byte) term { return (t ^ term(b)) * 1099511628211 }
 
-// bitPositions returns the term's bit positions in a Bloom filter of `size` bytes. The number of
-// the block's first record is mixed in, so that a false positive does not repeat in every block
-// with the same names. The mixing function is SplitMix64.
+// bitPositions returns the term's bit positions in a Bloom filter of `size` bytes. The positions
+// also depend on `first`, the number of the block's first record. Otherwise the same false positive
+// would repeat in every block that has the same names. The hash mixing function is SplitMix64.
 func (t term) bitPositions(first uint64, size int) (positions [filterProbes]uint64) {
 	for i := range positions {
 		h := uint64(t) + (first+uint64(i))*0x9e3779b97f4a7c15
@@ -296,7 +300,8 @@ func (t term) inFilter(first uint64, filter []byte) bool {
 }
 
 // appendTerms appends the Bloom filter terms for a name: the whole name, and each prefix that ends
-// in a slash. It skips the prefixes that also begin the previous name (the `before` argument).
+// in a slash. The `before` argument is the previous name. Prefixes that both names share are
+// skipped, because they were already appended.
 func appendTerms(terms []term, column int, before, name []byte) []term {
 	t, known := newTerm(column), commonPrefixLen(before, name)
 	for i, b := range name {
@@ -406,8 +411,9 @@ func (l *Reader) Find(ctx context.Context, from, to uint64, q Query, visit func(
 		if !possible(first, filter) {
 			return ctx.Err()
 		}
-		// Do not deduplicate a block that extends past the end of the requested range. A record
-		// outside the range could otherwise hide an identical record inside the range.
+		// Start skipping duplicates only at a block that does not extend past `to`. Otherwise a
+		// record outside the requested range could be marked as seen, and would hide an identical
+		// record inside the range.
 		if q.Distinct && known == nil && first+BlockSize <= to {
 			known = &seenRecords{seed: maphash.MakeSeed(), hashes: map[uint64]bool{}}
 		}

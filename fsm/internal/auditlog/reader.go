@@ -17,8 +17,8 @@ import (
 // Key prefixes of the audit log. Each is followed by a big-endian record number. A block uses the
 // number of its first record.
 const (
-	// the Merkle hash of a block's last leaf, and the root hashes of the subtrees that end with
-	// that leaf
+	// The value under prefixHash holds the Merkle hash of a block's last leaf, followed by the root
+	// hashes of the subtrees that end with that leaf.
 	prefixHash    = "hash/"
 	prefixLeaf    = "leaf/"        // an encoded record (leaf) that is not in a block yet
 	prefixHashes  = "leafhashes/"  // the leaf hashes of a deleted block, kept if proofs still need them
@@ -55,8 +55,8 @@ var (
 )
 
 // Reader reads the audit log from an immutable view of the database, such as a Pebble snapshot. It
-// is not safe for concurrent use. Unless stated otherwise, its methods return Pebble's errors, and
-// format.ErrMalformed for damaged data.
+// is not safe for concurrent use. Its methods can return Pebble's errors, and return
+// format.ErrMalformed for damaged data. Exceptions are documented on the methods.
 type Reader struct {
 	Marks
 	// Archived fetches the BlockSize encoded records [from, to) of a pruned block from the archive.
@@ -196,9 +196,9 @@ func visitParsed(leaf []byte, visit func(Record) error) error {
 	return visit(r)
 }
 
-// Search returns the number of the first record in [from, to) for which the `reached` function
-// returns true, or the end of the range if there is none. It uses binary search and skips pruned
-// records. The function may read only Record.Index and Record.Time.
+// Search returns the number of the first record in [from, to) for which `reached` returns true, or
+// `to` if there is none. It uses binary search and skips pruned records. `reached` must depend only
+// on Record.Index and Record.Time, because the other fields may be unset.
 func (l *Reader) Search(from, to uint64, reached func(Record) bool) (seq uint64, failed error) {
 	from = min(max(from, l.First), to)
 	seq = from + uint64(sort.Search(int(to-from), func(i int) bool {

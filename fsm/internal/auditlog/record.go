@@ -38,14 +38,14 @@ type Record struct {
 	Outcome   Code
 	Detail    string // human-readable; never contains a secret
 	Count     uint32 // number of attempts that the record represents; at least 1
-	// generation of the key that encrypted the Private field; 0 if the field is empty or was
-	// encrypted to the cluster's audit public key
+	// Generation is the generation of the key that encrypted the Private field. It is 0 if Private
+	// is empty or was encrypted to the cluster's audit public key.
 	Generation uint32
 	Private    []byte // ciphertext of the client's address, claims, reason and request ID
 	Parts      []Part // additional actions of the same command, such as secrets read at login
 
-	// PartNumber is set in the records that Expand creates from Parts: 1 for the first Part, and so
-	// on. It is 0 in all other records, and is not stored.
+	// PartNumber is the 1-based position in Parts from which Expand created this record. It is 0
+	// for a record that was not created from a Part. It is not stored.
 	PartNumber uint32
 	whole      *Record // in a result of Expand, the original record; otherwise nil
 }
@@ -60,8 +60,9 @@ type Part struct {
 	Detail   string
 }
 
-// Expand returns one record for each action of r: first r without its parts, and then one for each
-// part. They all have the same Seq. A record without parts expands to itself.
+// Expand splits r into one record per action. The first result is r itself without its Parts. It is
+// followed by one record for each element of r.Parts. All results have the same Seq. If r has no
+// Parts, the only result is r.
 func (r Record) Expand() []Record {
 	if len(r.Parts) == 0 {
 		return []Record{r}
@@ -77,9 +78,9 @@ func (r Record) Expand() []Record {
 	return all
 }
 
-// Whole is the inverse of Expand: it returns the record as the log stores it, including Parts.
-// Decrypt the Private field with the returned record, because the ciphertext is bound to the stored
-// record's action and resource.
+// Whole is the inverse of Expand: it returns the record as the log stores it, including Parts. To
+// decrypt the Private field, use the record that Whole returns. The ciphertext is bound to the
+// action and resource of that stored record.
 func (r Record) Whole() Record {
 	if r.whole != nil {
 		return *r.whole
@@ -170,7 +171,8 @@ type leafReader struct {
 	failed bool
 }
 
-// readTrailer reads the last fields of a leaf, from Version on, into r.
+// readTrailer reads the trailer of an encoded record into r. The trailer consists of the Version
+// field and all fields after it.
 func (d *leafReader) readTrailer(r *Record) {
 	r.Version = d.readUint32()
 	r.Decision = Decision(d.readByte())
@@ -188,8 +190,9 @@ func (d *leafReader) readTrailer(r *Record) {
 	}
 }
 
-// splitTrailer splits a record's trailer (the encoded fields from Version on) into the record's own
-// fields and the encoded Record.Parts. It does not allocate.
+// splitTrailer splits the trailer of an encoded record, which starts at the Version field, into two
+// pieces. `own` holds the record's own fields, and `parts` holds the encoded Record.Parts.
+// splitTrailer does not allocate.
 func splitTrailer(trailer []byte) (own, parts []byte) {
 	d := leafReader{rest: trailer}
 	d.readUvarint() // version

@@ -24,8 +24,8 @@ type Writer struct {
 // Reset positions w at the end of a stored log with the given number of records. It returns any
 // error from reading l.
 //
-// Reset and several other functions in this file are not methods, because Pebble's types in method
-// signatures would slow down builds; see db.Pebble.
+// Reset and several other functions in this file could be methods. They are plain functions because
+// method signatures with Pebble's types would slow down builds. See db.Pebble.
 func Reset(w *Writer, l *Reader, size uint64) error {
 	edge, err := loadEdge(l, size)
 	if err == nil {
@@ -135,9 +135,9 @@ func BuildBlock(t *Tx, committed *Reader, first uint64) error {
 	return errors.Join(
 		t.set(prefixPrivate, first, k.buffer),
 		t.deleteRange(prefixLeaf, first, first+BlockSize),
-		// Write a tombstone for record 0 with every block. The tombstone makes the key ranges of
-		// new sstables overlap, so that Pebble merges them. Unmerged sstables would pile up in
-		// level 0 and slow down every read.
+		// With every block, also write a tombstone for the key of record 0. This makes the key
+		// range of each new sstable overlap the older ones, which forces Pebble to merge them.
+		// Without the overlap, sstables would accumulate in level 0 and slow down every read.
 		batchOf(t).Delete(db.NumberedKey(prefixLeaf, 0), nil),
 	)
 }

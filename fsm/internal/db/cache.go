@@ -22,9 +22,10 @@ type Cache struct {
 // encoded object.
 const overhead = 320
 
-// IdleAfter is the number of cache accesses after which an unused entry is evicted. The value is
-// three times the number of entries that fit in a default-size cache. Evicting idle entries keeps
-// old secret versions and expired tokens from filling the cache.
+// IdleAfter is the limit for idle cache entries. An entry is evicted once the cache has been
+// accessed this many times without a use of that entry. The value is three times the number of
+// entries that fit in a default-size cache. Evicting idle entries keeps old secret versions and
+// expired tokens from filling the cache.
 const IdleAfter = 1 << 18
 
 type cached struct {
@@ -71,8 +72,8 @@ func (c *Cache) Put(name string, o any, size int) {
 		e.unlink()
 		c.push(e)
 	} else {
-		// Copy the name. It may share memory with a Raft log record, and would keep the whole
-		// record alive.
+		// Copy the name. It may point into a Raft log record, and would then keep the whole record
+		// from being garbage collected.
 		name = strings.Clone(name)
 		e := &cached{name: name, object: o, cost: cost}
 		c.byName[name] = e

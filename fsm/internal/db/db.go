@@ -130,8 +130,9 @@ func (d *DB) Compact(ranges []KeyRange) {
 	}()
 }
 
-// CompactTombstones finds an sstable in the range that has deletions, and compacts it into the
-// lower levels. It returns false if there is none. The range must be a prefix in Dir.Separate.
+// CompactTombstones finds one sstable in the key range r that contains tombstones, and compacts it
+// into the lower levels. It returns false if there is no such sstable. The range must cover exactly
+// one of the key prefixes in Dir.Separate.
 func (d *DB) CompactTombstones(r KeyRange) (bool, error) {
 	levels, err := Pebble(d).SSTables(pebble.WithKeyRangeFilter(r.From, r.To), pebble.WithProperties())
 	if err != nil {
@@ -140,8 +141,8 @@ func (d *DB) CompactTombstones(r KeyRange) (bool, error) {
 	for _, tables := range levels[:len(levels)-1] { // deletions in the last level hide no data
 		for _, t := range tables {
 			if t.Properties.NumDeletions > 0 {
-				// Compact only the sstables that span one key, because a compaction needs free space
-				// for all its output.
+				// Limit the compaction to the sstables that overlap a single key. A compaction
+				// needs free disk space for all its output, so it must stay small.
 				key := t.Smallest.UserKey
 				return true, Pebble(d).Compact(d.inUse, key, append(slices.Clone(key), 0), false)
 			}
@@ -211,9 +212,9 @@ func openPebble(d *Dir, name string, noCompactions bool) (*pebble.DB, error) {
 }
 
 // tableEnd returns the key at which Pebble must end an sstable that starts at the given key, or nil
-// for no limit. This puts each of the key prefixes into separate sstables. Otherwise each new
+// for no limit. The limits give each of the `prefixes` its own sstables. Without them, each new
 // sstable would overlap all older ones, and compactions would rewrite the audit log repeatedly.
-// CompactTombstones also relies on it.
+// CompactTombstones also relies on this separation.
 func tableEnd(prefixes []string, key []byte) []byte {
 	for _, prefix := range prefixes {
 		for _, end := range []string{prefix, prefix + "\xff"} {

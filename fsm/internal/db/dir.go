@@ -32,9 +32,11 @@ type Dir struct {
 	Path string
 	Log  *slog.Logger
 	Halt func(error) // called when a flush fails or data is corrupt
-	// Separate lists, in sorted order, the key prefixes that share no sstable with other keys.
+	// Separate lists, in sorted order, the key prefixes that get their own sstables. Keys with such
+	// a prefix never share an sstable with other keys.
 	Separate []string
-	// Room, if set, returns an error if a compaction must not write this many more bytes.
+	// Room, if set, is asked whether a compaction may write `size` more bytes. It returns an error
+	// to deny the write.
 	Room func(size int64) error
 }
 
@@ -71,10 +73,12 @@ func OpenReadOnly(d *Dir, name string) (*pebble.DB, error) {
 	})
 }
 
-// Current reads the name of the database in use from the CURRENT file, and creates the directory if
-// necessary. The file may be missing only if there is no database yet, or if the `isEmpty` function
-// reports that the initial database is empty. Current returns an error if the file is otherwise
-// missing or is damaged. It also passes on errors from isEmpty, Pebble and the file system.
+// Current returns the name of the database in use, which it reads from the CURRENT file. It creates
+// the directory if necessary.
+//
+// A missing CURRENT file is accepted if there is no database yet, or if `isEmpty` reports that the
+// initial database is empty. In any other case, a missing or damaged file is an error. Current also
+// returns errors from isEmpty, Pebble and the file system.
 func (d *Dir) Current(isEmpty func(*DB) (bool, error)) (string, error) {
 	if err := MakeDir(d.FS, d.Path); err != nil {
 		return "", fmt.Errorf("create state directory: %w", err)

@@ -67,8 +67,9 @@ func SyncDir(fsys vfs.FS, dir string) error {
 	return errors.Join(d.Sync(), d.Close())
 }
 
-// limitedFS makes a compaction fail before it fills the disk. A failed compaction is harmless,
-// whereas a flush that finds no space halts the node.
+// limitedFS is a file system that makes a compaction fail before it fills the disk. A failed
+// compaction is harmless. A full disk is not, because a memtable flush that finds no space halts
+// the node.
 type limitedFS struct {
 	vfs.FS
 	room func(size int64) error

@@ -50,8 +50,8 @@ var (
 	decoders = sync.Pool{New: func() any { return codec.NewDecoderBytes(nil, handle) }}
 )
 
-// Encode returns the format byte, followed by the encoding of v unless v is nil. It panics if v has
-// a type that msgpack cannot represent.
+// Encode returns the format byte followed by the msgpack encoding of v. If v is nil, it returns
+// only the format byte. It panics if v has a type that msgpack cannot represent.
 func Encode(format byte, v any) []byte {
 	e := encoders.Get().(*codec.Encoder)
 	defer encoders.Put(e)

@@ -24,8 +24,9 @@ import (
 // maxResponse is the maximum size of a response in bytes, as in gRPC.
 const maxResponse = 4 << 20
 
-// RoundTrip sends a request, and returns the response with its body of at most 4 MiB. It fails if
-// the server sends nothing for the duration `silence`. Interim responses restart that time.
+// RoundTrip sends a request, and returns the response and its body, which is limited to 4 MiB. The
+// `silence` argument is an idle timeout: RoundTrip fails if the server sends nothing for that long.
+// Interim (1xx) responses reset the timeout.
 func RoundTrip(conn net.Conn, req *http.Request, silence time.Duration) (*http.Response, []byte, error) {
 	// Buffer the request, so that the headers and the body are sent in one TLS record.
 	var out bytes.Buffer

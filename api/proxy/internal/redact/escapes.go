@@ -8,15 +8,17 @@ import (
 	"strings"
 )
 
-// This file finds a secret in which some characters are escaped. Encoders differ in which ones they
-// escape, so a list of whole encodings cannot cover them. Letters and digits are never escaped.
+// This file finds occurrences of a secret in which some characters are escaped. Different encoders
+// escape different characters, so a fixed list of encoded forms cannot cover every case. The search
+// assumes that letters and digits are never escaped.
 
 const (
 	maxEscape  = 8 // maximum length of an escape in characters, as in "&#x002B;" and "&equals;"
 	utf32Width = 4 // bytes per character
 )
 
-// escape matches an escape of URLs, string literals or HTML. Numeric ones may be escaped again.
+// escape matches one escape sequence as used in URLs, string literals or HTML. It also matches
+// numeric sequences that have been escaped twice, such as %252F.
 var escape = regexp.MustCompile(
 	`^(?:(?:%(?:25)?|\\{1,2}x)([[:xdigit:]]{2})|\\{1,2}u([[:xdigit:]]{4})|(&#?\w+;)|\\(\W))`)
 
@@ -51,8 +53,9 @@ func maskEscaped(b, value []byte, found func(at, length int)) {
 	}
 }
 
-// matchEscaped returns the length of the match at the start of b, or 0. In UTF-16 and UTF-32 of
-// either byte order, one or three NUL bytes separate the characters of a key.
+// matchEscaped returns the length of the possibly escaped occurrence of `value` at the start of b,
+// or 0 if there is none. It also recognizes UTF-16 and UTF-32 of either byte order, in which the
+// characters are separated by one or three NUL bytes.
 func matchEscaped(b, value []byte) int {
 	width := 1
 	if len(b) > 2 && b[1] == 0 {
@@ -79,8 +82,9 @@ func matchEscaped(b, value []byte) int {
 	return at - width + 1
 }
 
-// unescape decodes the escape at the start of b, whose characters are `width` bytes apart. It
-// returns the text and the escape's length in characters, which is 0 if there is no escape.
+// unescape decodes the escape sequence at the start of b. Each character in b occupies `width`
+// bytes. It returns the decoded text and the sequence's length in characters. The length is 0 if b
+// does not start with an escape sequence.
 func unescape(b []byte, width int) (text string, length int) {
 	var head strings.Builder
 	for i := 0; i < min(len(b), maxEscape*width); i += width {

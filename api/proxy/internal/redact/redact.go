@@ -32,8 +32,8 @@ type Scrubber struct {
 	classes [classCount]bool // the classes of bytes that can occur in a match
 }
 
-// Classes of bytes. The timing of a stream can reveal which classes a secret uses, so they are
-// coarse.
+// Byte classes. A Scanner delays bytes whose class occurs in the secret, so the timing of a stream
+// can reveal which classes the secret uses. The classes are coarse to limit that leak.
 const (
 	classToken = iota // letters, digits, the punctuation of common keys and escapes, and NUL
 	classPunctuation
@@ -97,8 +97,9 @@ func (s *Scrubber) Wipe() {
 	}
 }
 
-// Margin returns how many bytes a match can extend before or after any one of its bytes. It
-// leaves room for a read in a scanner's buffer.
+// Margin returns how many bytes of context are needed on each side of a byte to tell whether that
+// byte is part of a match. The result is capped, so that a Scanner's buffer still has room for new
+// data.
 func (s *Scrubber) Margin() int { return min(utf32Width*s.longest, len(buffer{})*3/4) }
 
 // Mask overwrites each match in b, and calls found with its position and length.
@@ -141,9 +142,12 @@ func (s *Scrubber) InName(name string) bool {
 	return false
 }
 
-// undecided returns how many bytes at the end of b could be the start of a match, judging only by
-// their classes. That is usually the last word. The bytes are not compared with the secret:
-// otherwise a job could have the server echo guesses, and the delay would reveal which ones match.
+// undecided returns how many bytes at the end of b must be held back because they could be the
+// start of a match. That is usually the last word.
+//
+// It looks only at the classes of the bytes, and never compares them with the secret. A comparison
+// would be a timing oracle: a job could make the server echo guesses, and see from the delay which
+// ones match.
 func (s *Scrubber) undecided(b []byte) (n int) {
 	for left := s.longest - 1; left > 0 && n < min(len(b), s.Margin()); n++ {
 		c := b[len(b)-1-n]
@@ -157,15 +161,15 @@ func (s *Scrubber) undecided(b []byte) (n int) {
 	return n
 }
 
-// Scan returns a reader of `from` with the secret masked. It calls found with the position of each
-// match in the stream, before it returns any byte of the match. An error from found ends the
-// stream. The caller must close the reader.
+// Scan returns a reader that yields the data of `from` with the secret masked. For each match, the
+// reader calls `found` with the position in the stream before it returns any byte of that match. If
+// `found` returns an error, the stream ends. The caller must close the reader.
 func (s *Scrubber) Scan(from io.Reader, found func(Match) error) *Scanner {
 	return &Scanner{scrub: s, from: from, found: found, buffer: buffers.Get().(*buffer)}
 }
 
-// Scanner is a stream in which a secret is masked. If the stream fails, its undecided bytes are
-// never returned.
+// Scanner reads a stream and masks a secret in it. It holds back trailing bytes that could be the
+// start of a match. If the underlying stream fails, those bytes are discarded.
 type Scanner struct {
 	scrub *Scrubber
 	from  io.Reader
@@ -228,7 +232,8 @@ func (c *Scanner) WriteTo(w io.Writer) (total int64, err error) {
 // Close releases the buffer. It does not close the underlying stream.
 func (c *Scanner) Close() { buffers.Put(c.buffer) }
 
-// Copy copies a stream with the secret masked. See Scan for found.
+// Copy copies a stream with the secret masked. It calls `found` for each match, as described at
+// Scan.
 func (s *Scrubber) Copy(to io.Writer, from io.Reader, found func(Match) error) error {
 	masked := s.Scan(from, found)
 	defer masked.Close()
@@ -236,9 +241,9 @@ func (s *Scrubber) Copy(to io.Writer, from io.Reader, found func(Match) error) e
 	return err
 }
 
-// LooksRandom reports whether a key is unlikely to occur in ordinary data. A random key is long,
-// and often changes between digits, lowercase and uppercase letters. Words, numbers and names do
-// not.
+// LooksRandom reports whether a key is unlikely to occur in ordinary data. A key looks random if it
+// is long and switches frequently between digits, lowercase letters and uppercase letters, unlike
+// words, numbers and names.
 func LooksRandom(key []byte) bool {
 	changes := 0
 	for i := 1; i < len(key); i++ {

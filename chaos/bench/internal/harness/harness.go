@@ -1,4 +1,4 @@
-// Package harness has the flags, the load generator and the statistics that the benchmark
+// Package harness provides the flags, the load generator and the statistics that the benchmark
 // scenarios share.
 package harness
 

@@ -54,7 +54,8 @@ type Agent struct {
 	retry   values.Backoff // for files and reloads that have failed
 	socket  *socket
 	updates chan *values.Set // carries new secret values to the supervised command
-	// receives the secret versions that the command uses; only the latest map is buffered
+	// used receives the secret versions that the command currently uses. It buffers only the latest
+	// map.
 	used chan map[string]uint32
 
 	servers []*http.Server
@@ -63,8 +64,9 @@ type Agent struct {
 	processes *processes
 
 	mu sync.Mutex
-	// inUse holds the secret versions in use, keyed by recipient and then by secret. A recipient is
-	// a file, the command, the socket or the client processes.
+	// inUse holds the secret versions in use, keyed first by recipient and then by secret name. A
+	// recipient is something that the agent delivers values to: a file, the command, the socket, or
+	// the processes that request secrets on demand.
 	inUse map[string]map[string]uint32
 	acks  *values.Acknowledger
 }
@@ -154,8 +156,9 @@ func (a *Agent) Run(ctx context.Context) (int, error) {
 	return a.follow(ctx, set, values.Follow(ctx, a.source, cached, a.note))
 }
 
-// follow delivers each new set of values, beginning with the delivered `set`. Nothing in its loop
-// waits for another process, so that a denial takes effect at once.
+// follow is the agent's main loop. It delivers each new set of values that arrives on `news`; `set`
+// holds the values that were already delivered. The loop never waits for another process, so that
+// the agent reacts immediately if the cluster denies access.
 func (a *Agent) follow(ctx context.Context, set *values.Set, news <-chan *values.Set) (int, error) {
 	var ended chan result // nil until the command has started
 	for starting := true; ; {
@@ -207,7 +210,8 @@ func (a *Agent) startCommand(ctx context.Context, set *values.Set) chan result {
 		return nil
 	}
 	a.updates = make(chan *values.Set, 1)
-	// Pass the first values like the later ones, so that no variable keeps them in memory.
+	// Pass the initial values through a channel, like the later ones. A variable that the goroutine
+	// captured would keep them in memory.
 	first, ended := make(chan *values.Set, 1), make(chan result, 1)
 	first <- a.cfg.Command.usedValues(set)
 	a.recordUse("command", a.cfg.Command.usedValues(set).Versions())
@@ -221,7 +225,8 @@ func (a *Agent) logFailure(err error) {
 	}
 }
 
-// retryAfter schedules another update of the files, unless err is nil.
+// retryAfter logs err and schedules another update of the files. If err is nil, it schedules
+// nothing.
 func (a *Agent) retryAfter(err error) {
 	if a.logFailure(err); err != nil {
 		a.retry.Failed()
@@ -309,7 +314,8 @@ func (a *Agent) fetchInitial(ctx context.Context) (*values.Set, time.Time, error
 	}
 }
 
-// updateCache writes new values to the cache, or removes the cache after a denial.
+// updateCache writes new values to the disk cache. If the cluster has denied access to the values,
+// it removes the cache instead.
 func (a *Agent) updateCache(set *values.Set) error {
 	if a.cache == nil {
 		return nil
@@ -339,7 +345,8 @@ func (a *Agent) update(set *values.Set, until time.Time) error {
 	return err
 }
 
-// updateFiles writes or removes the files. It runs no reloads.
+// updateFiles writes or removes the configured files. It does not notify the programs that read
+// them (see startReload).
 func (a *Agent) updateFiles(set *values.Set) error {
 	var errs []error
 	for _, f := range a.files {
@@ -356,7 +363,8 @@ func (a *Agent) updateFiles(set *values.Set) error {
 			a.log.Warn("the file contains an unresolved reference: in a template, pass it to the function secret",
 				slog.String("file", f.Path))
 		}
-		// Until a reload has succeeded, the file's reader still uses the old values.
+		// Record the new versions as in use only if no reload is pending. Until a reload has
+		// succeeded, the program that reads the file still uses the old values.
 		if first || f.removed || !f.reloadDue && a.reloads.running != f {
 			a.recordUse("file "+f.Path, f.written.Versions())
 		}

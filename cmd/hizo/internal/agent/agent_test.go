@@ -200,8 +200,8 @@ func run(t *testing.T, cfg *Config, src values.Source) *running {
 	return r
 }
 
-// overtaken is a source whose values change before the agent has registered as their consumer. No
-// watch event reports the change.
+// overtaken is a source that simulates a race: its values change after the agent's first fetch, but
+// before the agent has registered as their consumer. No watch event reports that change.
 type overtaken struct{ *source }
 
 func (s overtaken) Outdated() bool {
@@ -229,7 +229,8 @@ func retryAfter(t *testing.T, d time.Duration) {
 	t.Cleanup(func() { firstRetry = before })
 }
 
-// A denial removes the files while a reload hangs, also the one at startup.
+// When the cluster denies access, the agent removes its files even if a reload command hangs. That
+// includes the reload at startup.
 func TestDenialDoesNotWaitForAReload(t *testing.T) {
 	dir := t.TempDir()
 	src := newSource(set(1, "one", "a"), nil)
@@ -451,13 +452,14 @@ func TestDenialIsNotUnavailability(t *testing.T) {
 	}
 }
 
-// After a denial, the agent holds no reference to the values that it gave to a file, the socket,
-// the cache and the command.
+// After the cluster denies access, the agent must keep no reference to the secret values that it
+// delivered to a file, the socket, the cache and the command.
 func TestDenialFreesTheValues(t *testing.T) {
 	dir := cacheDirs(t)
 	started := filepath.Join(dir, "started")
 	t.Setenv("TEST_COMMAND", started)
-	// The value is too large to share an allocation with other objects.
+	// Use a value that is large enough to get its own allocation. Otherwise an unrelated object
+	// could keep it from being garbage collected.
 	src := newSource(offline(set(1, strings.Repeat("x", 64), "a")), nil)
 	value := weak.Make(&src.set.Values[0].Bytes.Reveal()[0])
 	run(t, configure(t, dir, cached+fmt.Sprintf(`

@@ -22,7 +22,8 @@ import (
 // AWSConfig configures the endpoint from which AWS SDKs get an access key.
 type AWSConfig struct {
 	Listen string `yaml:"listen"` // a loopback address with its port
-	// VAULT/PATH of a secret with the fields access_key_id and secret_access_key
+	// Secret names the secret, as VAULT/PATH. The secret must have the fields access_key_id and
+	// secret_access_key.
 	Secret    string `yaml:"secret"`
 	TokenFile string `yaml:"token_file"` // holds the Authorization header that SDKs send; created if missing
 	// Users lists the local users who are allowed to connect, by name or ID. "*" allows anyone who
@@ -37,7 +38,7 @@ type AWSConfig struct {
 
 const (
 	// minKeyLeft is the minimum remaining lifetime of an access key that the agent serves. It must
-	// exceed 15 minutes, because boto3 refreshes a key with less time left before every request.
+	// exceed 15 minutes: if a key has less than that left, boto3 refreshes it before every request.
 	minKeyLeft = 16 * time.Minute
 	minToken   = 16 // minimum length of the authorization token, in characters
 )
@@ -70,8 +71,8 @@ type awsCredentials struct {
 	version uint32
 }
 
-// accessKey returns an access key with an expiry time. The cluster records the expiry, so that no
-// rotation invalidates the key before then.
+// accessKey returns the AWS access key stored in a secret, with an expiry time. The cluster records
+// that expiry, and no rotation invalidates the key before then.
 func (s *secrets) accessKey(
 	ctx context.Context, secret name.Resource, lifetime time.Duration,
 ) (*entry[awsCredentials], error) {

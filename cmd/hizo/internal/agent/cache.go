@@ -21,14 +21,15 @@ import (
 )
 
 // The cache file consists of cacheMagic, followed by the `stored` struct as JSON, encrypted with
-// AES-256-GCM. The additional authenticated data is cacheDomain and the cache's scope.
+// AES-256-GCM. The additional authenticated data is cacheDomain and the cache's scope. The key file
+// holds 32 random bytes in hex.
 //
-// The scope is a hash of the cluster's CA certificate and of the requested values, so an agent with
-// another configuration cannot read the cache. The key file holds 32 random bytes in hex.
+// The scope is a hash of the cluster's CA certificate and of the agent's request for values. An
+// agent with a different configuration therefore cannot read the cache.
 //
-// Anyone who has both files, such as root or the agent's user, can read the values. Encryption
-// helps only if the cache file leaks alone, for example in a backup or on a discarded disk. Setting
-// the clock back extends the cache's lifetime.
+// Anyone who can read both the cache file and the key file, such as root or the agent's user, can
+// read the values. Encryption helps only if the cache file leaks alone, for example in a backup or
+// on a discarded disk. Setting the clock back extends the cache's lifetime.
 const (
 	cacheMagic  = "hizo-agent-cache-1\n"
 	cacheDomain = "hizo/agent-cache/v1"
@@ -89,8 +90,9 @@ func openCache(cfg CacheConfig, job values.Job, ca []byte) (*cache, error) {
 	if err != nil {
 		return nil, fmt.Errorf("cache: key: %w", err)
 	}
-	// The scope binds the cache to this configuration: it is a hash of the CA certificate and of
-	// the request for values. Leave out Execution, which only names the agent in the audit log.
+	// Compute the cache's scope, a hash that binds the cache to this configuration. It covers the
+	// CA certificate and the request for values. It excludes job.Execution, which only names the
+	// agent in the audit log.
 	job.Execution = ""
 	asked, err := json.Marshal(job)
 	if err != nil {
@@ -206,8 +208,8 @@ func (c *cache) decode(b []byte) (*values.Set, time.Time, error) {
 		return nil, time.Time{}, errCacheCorrupt
 	}
 	now, expires := c.now(), time.Unix(s.Expires, 0)
-	// A fetch time in the future means that the clock was set back, so the age of the values is
-	// unknown.
+	// Treat the cache as expired also if its fetch time is in the future. The clock must have been
+	// set back, so the age of the values is unknown.
 	if !now.Before(expires) || now.Add(time.Minute).Before(time.Unix(s.Fetched, 0)) {
 		return nil, time.Time{}, errors.Join(errCacheExpired, c.drop())
 	}

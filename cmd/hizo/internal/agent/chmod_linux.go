@@ -10,8 +10,8 @@ import (
 )
 
 // chmodNoFollow sets the mode of a newly created socket or directory without following symbolic
-// links. Otherwise a job that can write to the parent directory could swap in a link to the agent's
-// credential file, and so make that file readable.
+// links. A job that can write to the parent directory could replace the path with a link to the
+// agent's credential file. Following that link would make the credential file readable.
 func chmodNoFollow(path string, mode os.FileMode) error {
 	f, err := os.OpenFile(path, unix.O_PATH|unix.O_NOFOLLOW, 0)
 	if err != nil {

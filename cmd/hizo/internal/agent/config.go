@@ -29,8 +29,8 @@ const MaxConfig = 1 << 20
 // Config is the configuration of an agent. It refers to secrets but contains none.
 type Config struct {
 	Execution string `yaml:"execution"` // names the agent in the audit log; default "agent"
-	// Pipeline makes the agent fetch all variables of the pipeline that is assigned to the agent's
-	// identity.
+	// Pipeline makes the agent fetch all variables of its pipeline. A pipeline is a set of
+	// variables that is stored in the cluster and assigned to the agent's identity.
 	Pipeline bool `yaml:"pipeline"`
 	// maps a variable name to a secret reference or an encrypted variable
 	Variables map[string]string `yaml:"variables"`
@@ -105,7 +105,8 @@ type AllowConfig struct {
 type CacheConfig struct {
 	File    string `yaml:"file"`
 	KeyFile string `yaml:"key_file"` // file with the cache's encryption key; created if missing
-	// how long cached values may be used; the default and maximum is the pipeline's offline limit
+	// MaxAge is how long cached values may be used. Its default and its maximum is the time limit
+	// that the pipeline sets for offline use.
 	MaxAge Duration `yaml:"max_age"`
 }
 
@@ -339,9 +340,9 @@ func (c *Config) OnDemand() (patterns []string) {
 // everyVariable is the wildcard that selects all variables in a list of variable names.
 const everyVariable = "*"
 
-// selects reports whether `list` contains the variable or a wildcard that matches it. The wildcard
-// matches only valid variable names, which excludes the internal variables created for templates
-// (see Config.Job).
+// selects reports whether `list` contains the variable or the wildcard "*". The wildcard matches
+// only valid variable names. So it does not match the internal variables that are created for
+// templates, whose names are secret references (see Config.Job).
 func selects(list []string, variable string) bool {
 	_, err := name.Variable(variable)
 	return slices.Contains(list, variable) || err == nil && slices.Contains(list, everyVariable)

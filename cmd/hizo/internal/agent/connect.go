@@ -20,8 +20,8 @@ import (
 	"github.com/hizo/hizo/cmd/internal/atomicfile"
 )
 
-// ConnectConfig configures a local listener through which jobs reach an upstream, a server behind
-// the credential proxy.
+// ConnectConfig configures a local listener of the credential proxy. Jobs connect to the listener,
+// and the proxy forwards them to a server (the upstream).
 type ConnectConfig struct {
 	Upstream string `yaml:"upstream"` // name of the upstream, as VAULT/NAME
 	Listen   string `yaml:"listen"`   // a directory for a Unix socket, or a loopback address with its port
@@ -60,8 +60,9 @@ func (c *ConnectConfig) check(abs func(*string)) (err error) {
 	return nil
 }
 
-// Untrusted returns the user IDs of the jobs, which must not be able to read the agent's
-// credential. It returns an error if the configuration lets a job run as the agent's user.
+// Untrusted returns the OS user IDs that the jobs run as. Those users must not be able to read the
+// agent's own credential. Untrusted returns an error if the configuration lets a job run as the
+// agent's user.
 func (c *Config) Untrusted() (uids []uint32, err error) {
 	if c.Command != nil {
 		return nil, errors.New(
@@ -150,9 +151,9 @@ func (c *ConnectConfig) admit(conn net.Conn) (uint32, bool) {
 }
 
 // mode returns the file mode of EnvFile, which contains the listener's password. The file is
-// normally world-readable, because the agent cannot chown it to a job's user. That is safe because
-// the listener also checks the connecting user. If Users contains "*", the listener skips that
-// check, so only the owner and group can read the file.
+// normally world-readable, because the agent cannot chown it to a job's user. The password alone
+// does not grant access, because the listener also checks the connecting user. If Users contains
+// "*", the listener skips that check, so mode makes the file readable only by its owner and group.
 func (c *ConnectConfig) mode() os.FileMode {
 	if c.allowed.everybody {
 		return 0o640

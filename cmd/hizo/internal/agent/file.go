@@ -35,8 +35,9 @@ type file struct {
 	unresolved   bool // whether the content contains a secret reference that was not replaced by its value
 }
 
-// update writes the file, and sets reloadDue if its reader must reload it. If the agent no longer
-// has a value that the template needs, update removes the file, without a reload.
+// update renders and writes the file. It sets f.reloadDue if the program that reads the file must
+// be told to reload it. If the template needs a value that is missing from set, update removes the
+// file and requests no reload.
 func (f *file) update(set *values.Set) (changed bool, err error) {
 	content, err := f.template.Render(set)
 	if err != nil && f.lacksValue(set) {
@@ -73,7 +74,8 @@ func (f *file) lacksValue(set *values.Set) bool {
 	})
 }
 
-// replace writes the file atomically, unless its content, mode and owner are already correct.
+// replace writes the file atomically. It does nothing if the file already has the right content,
+// mode and owner.
 func (f *file) replace(content []byte) (changed bool, err error) {
 	if f.isUpToDate(content) {
 		return false, nil
@@ -132,9 +134,10 @@ func (r *ReloadConfig) run(ctx context.Context, environ []string) error {
 // maxPID is the maximum size of a PID file, in bytes.
 const maxPID = 32
 
-// readPID returns the process ID in a PID file. The agent may be root, so readPID fails unless the
-// user who wrote the file could signal that process too. It follows no link, because a link could
-// lead to the PID file of another user.
+// readPID returns the process ID in a PID file. The agent may be root, so it must not signal a
+// process on behalf of a less privileged user. readPID therefore succeeds only if the user who
+// wrote the file is allowed to signal that process. It does not follow links, which could lead to
+// another user's PID file.
 func readPID(path string) (int, error) {
 	f, err := os.OpenFile(path, os.O_RDONLY|unix.O_NOFOLLOW|unix.O_NONBLOCK, 0)
 	if err != nil {
@@ -160,7 +163,8 @@ func readPID(path string) (int, error) {
 	if belongsTo(0, 0) || belongsTo(uint32(os.Geteuid()), uint32(os.Getegid())) {
 		return pid, nil
 	}
-	// On Linux, a process's directory has its effective user and group. Other systems have none.
+	// On Linux, /proc/PID is owned by the process's effective user and group. On other systems that
+	// directory does not exist, so this check fails.
 	var process unix.Stat_t
 	if unix.Stat(fmt.Sprint("/proc/", pid), &process) != nil || !belongsTo(process.Uid, process.Gid) {
 		return 0, fmt.Errorf("%s names process %d, which does not run as the user who can write that file: "+

@@ -10,7 +10,8 @@ import (
 	"testing"
 )
 
-// A job that can write the PID file must not get the agent to signal another user's process.
+// A job that can write the PID file must not be able to make the agent signal another user's
+// process.
 func TestPIDFileNamesOnlyAProcessOfItsWriter(t *testing.T) {
 	const job = 65534
 	write := func(path string, pid int, mode os.FileMode) error {

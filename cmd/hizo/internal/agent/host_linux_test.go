@@ -52,7 +52,7 @@ func (s *site) permit(scope string) {
 	s.must(s.Engineer.Policies().PutPolicy(s.t.Context(), &hizov1.PutPolicyRequest{Name: s.vault, Text: text}))
 }
 
-// costs checks the number of audit records, per action, that the workload produces while f runs.
+// costs runs f, and checks how many audit records of each action the workload produces meanwhile.
 func (s *site) costs(want string, f func()) {
 	s.t.Helper()
 	store, got := s.Leader().Store(), map[string]int{}
@@ -77,7 +77,8 @@ func (s *site) consumers() []*hizov1.ListConsumersResponse_Consumer {
 	return list.GetConsumers()
 }
 
-// shows waits until the secret "db" has exactly one consumer, with the given version and note.
+// shows waits until the cluster lists exactly one consumer of the secret "db", and that consumer
+// reports the given version and note.
 func (s *site) shows(version uint32, note string) {
 	s.t.Helper()
 	await(s.t, fmt.Sprintf("one consumer of version %d with the note %q", version, note), func() bool {
@@ -99,7 +100,7 @@ func allowing(patterns string) string {
 	return fmt.Sprintf("socket: {path: s, allow: [{user: '%d', secrets: [%s]}]}\n", os.Getuid(), patterns)
 }
 
-// host starts an agent and waits until it has opened its watch.
+// host starts an agent and waits until the agent has started watching the cluster for changes.
 func (s *site) host(cluster *client.Client, config string) *host {
 	h := &host{s, configure(s.t, s.t.TempDir(), cmp.Or(config, allowing("'*'")))}
 	job, err := h.cfg.Job()

@@ -17,9 +17,9 @@ import (
 )
 
 const (
-	// maxFollowed is the maximum number of secrets that the agent tracks for client processes.
-	// Together with up to 512 pipeline variables, it must fit within the cluster's limit on secrets
-	// reported as in use.
+	// maxFollowed is the maximum number of secrets that the agent tracks for client processes. The
+	// agent reports these secrets to the cluster as in use, along with up to 512 pipeline
+	// variables. The total must stay within the cluster's limit for such a report.
 	maxFollowed = 64
 	// linger is how long a secret stays tracked after its last use. Starting to track a secret
 	// writes audit records, so the delay keeps short-lived processes from flooding the audit log.
@@ -52,15 +52,16 @@ type processID struct {
 	id  string
 }
 
-// process is a client process with an open notification stream. The `holds` and `refetch` fields
-// are guarded by processes.mu.
+// process is a client process that has opened a stream on the agent's socket, to be notified of new
+// secret versions. The `holds` and `refetch` fields are guarded by processes.mu.
 type process struct {
 	pid    int // 0 if the process is in a PID namespace that the agent cannot see
 	name   string
 	end    context.CancelFunc
 	wakeup chan struct{} // wakes the handler of the process's stream
 	holds  map[name.Resource]hold
-	// secrets whose granted fields have changed since the last line of the process's stream
+	// refetch holds the secrets that the process must fetch again, because the set of fields that
+	// the agent may read has changed since the last notification.
 	refetch map[name.Resource]bool
 }
 
@@ -124,9 +125,9 @@ func (ps *processes) register(id processID, p *process) (leave func()) {
 	}
 }
 
-// current returns the current version of each secret that p uses. The version is 0 if the cluster
-// denies access to the secret. It is also 0 once after the granted fields have changed, so that the
-// process fetches the secret again.
+// current returns the current version of each secret that p uses. It returns 0 as the version in
+// two cases: while the cluster denies access to the secret, and one time after the set of readable
+// fields has changed. In the second case, the 0 makes the process fetch the secret again.
 func (ps *processes) current(p *process) map[string]uint32 {
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
@@ -156,8 +157,8 @@ func (ps *processes) use(
 			return nil, err
 		}
 		ps.mu.Lock()
-		// The cache entry was invalidated in the meantime, so fetch the secret again. The cached
-		// version may already have been reported to the cluster as unused.
+		// If the cache entry was invalidated while ps.mu was not held, fetch the secret again. The
+		// agent may already have told the cluster that the entry's version is no longer in use.
 		if e.valid.Err() != nil {
 			ps.mu.Unlock()
 			continue
@@ -222,7 +223,8 @@ func (ps *processes) follow(ctx context.Context, secret name.Resource, f *follow
 		}
 		if err == nil || client.IsDenial(err) {
 			ps.mu.Lock()
-			// A grant can change the fields that the agent gets, although the version stays the same.
+			// A change of permissions can change which fields the agent receives, even if the
+			// secret's version stays the same.
 			fields := slices.Sorted(maps.Keys(e.value.GetFields()))
 			regranted := f.fields != nil && f.current == e.value.GetVersion() && !slices.Equal(fields, f.fields)
 			f.fields = fields
@@ -325,8 +327,8 @@ func (ps *processes) awaitKnown(ctx context.Context, secret name.Resource) {
 	}
 }
 
-// confirmingSource wraps a source and tells the process tracker which versions the cluster has
-// acknowledged.
+// confirmingSource wraps a values.Source. When the cluster acknowledges a report of the secret
+// versions in use, confirmingSource passes those versions to ps.
 type confirmingSource struct {
 	values.Source
 	ps *processes

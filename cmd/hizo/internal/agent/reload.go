@@ -8,7 +8,8 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
 )
 
-// reloads runs the reloads of files in the background, one at a time.
+// reloads tracks the reloads that run in the background, one at a time. A reload tells the program
+// that reads a file that the file has changed.
 type reloads struct {
 	running *file       // nil if no reload is running
 	values  *values.Set // digests of the values that the file had when the reload began
@@ -22,7 +23,8 @@ func (r *reloads) wait() {
 	}
 }
 
-// startReload starts a reload that is due, unless one is running.
+// startReload starts the reload for the first file that needs one. It does nothing if a reload is
+// already running.
 func (a *Agent) startReload(ctx context.Context) {
 	i := slices.IndexFunc(a.files, func(f *file) bool { return f.reloadDue })
 	if i < 0 || a.reloads.running != nil {

@@ -111,9 +111,9 @@ func (s *secrets) changed(c client.Change) {
 	}
 }
 
-// noteResult takes the error of an RPC, which may be nil, and returns how long the response may be
-// cached. If the agent's login was rejected, it drops all cached values without waiting for the
-// watch, whose node may hang.
+// noteResult handles the outcome of an RPC, and returns how long the response may be cached. err is
+// nil on success. If the cluster rejected the agent's token, noteResult drops all cached values
+// immediately. It does not wait for the watch to report this, because the watched node may be hung.
 func (s *secrets) noteResult(err error) time.Duration {
 	loggedOut := s.cluster.DiscardToken(err) || errors.Is(err, client.ErrNoToken)
 	if loggedOut {

@@ -87,8 +87,8 @@ func testAccess(s *site) {
 	}
 }
 
-// A revocation invalidates the agent's in-memory cache, and the agent keeps reporting the versions
-// of its other secrets.
+// When access to one secret is revoked, the agent drops that secret from its in-memory cache. It
+// keeps reporting the versions in use of its other secrets.
 func testRevoked(s *site) {
 	s.put("other", "x")
 	w := s.host(s.workload.Client, "").worker("a")
@@ -142,8 +142,8 @@ func testManyProcesses(s *site) {
 	})
 }
 
-// Each host is one consumer, whose reported version advances when the last of its 8 workers has
-// switched.
+// Each host registers as one consumer of the secret. A host reports the new version only after all
+// 8 of its workers have switched to it.
 func testFleet(s *site) {
 	var hosts []*host
 	var cluster *client.Client
@@ -194,8 +194,9 @@ func testDead(s *site) {
 	s.shows(3, "")
 }
 
-// A process that never releases an old version is named in the consumer's note, even after a leader
-// change. Using the same secret as a variable does not register a second consumer.
+// If a process keeps using an old secret version, the agent names that process in a note to the
+// cluster. The note is still there after a leader change. The agent also uses the same secret as a
+// variable, which must not register a second consumer.
 func testStuck(s *site) {
 	h := s.host(s.workload.Client, allowing("'*'")+
 		"variables: {PW: 'hizo://stuck/db#password'}\nfiles: [{path: f, template: '{{variable \"PW\"}}'}]")
@@ -278,7 +279,8 @@ func (c frozenConn) Read(b []byte) (int, error) {
 	}
 }
 
-// If the watched node freezes, the agent learns of a revocation when the keepalive fails.
+// If the node that the agent watches stops responding, the agent still learns of a revocation once
+// the connection's keepalive fails.
 func TestRevocationAtFrozenNode_Slow(t *testing.T) {
 	s := newSite(t, apitest.StartAny(t, apitest.Options{}), "frozen")
 	var frozen atomic.Bool

@@ -238,7 +238,8 @@ func (s *socket) list(w http.ResponseWriter, r *http.Request) {
 	reply(w, http.StatusOK, a)
 }
 
-// errValuesDenied omits the cluster's message, which may name secrets of other local users.
+// errValuesDenied is returned to socket clients when the cluster denies the agent its values. It
+// omits the cluster's error message, which may name the secrets of other local users.
 var errValuesDenied = denied("the cluster has denied the agent its values: read the agent's log")
 
 func (s *socket) get(w http.ResponseWriter, r *http.Request) {
@@ -365,7 +366,8 @@ func (b *limitListener) release(uid uint32) {
 // no real user can have.
 const unknownUID = math.MaxUint32
 
-// peerConn is a connection that releases its slot in the listener when it is closed.
+// peerConn is a connection accepted by a limitListener. It counts toward its user's connection
+// limit until it is closed.
 type peerConn struct {
 	net.Conn
 	uid  uint32

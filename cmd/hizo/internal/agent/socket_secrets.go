@@ -213,7 +213,7 @@ func fail(w http.ResponseWriter, err error) {
 	reply(w, statusOf(reason), map[string]string{"error": err.Error(), "reason": reason})
 }
 
-// statusOf returns the HTTP status for an error reason. Only an outage has the status 503.
+// statusOf returns the HTTP status for an error reason. It returns 503 only for an outage.
 func statusOf(reason string) int {
 	switch reason {
 	case hizov1.ReasonInvalid, hizov1.ReasonLimit, hizov1.ReasonTooLarge:

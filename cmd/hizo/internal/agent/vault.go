@@ -26,18 +26,18 @@ type VaultConfig struct {
 	// The default is true. The check blocks server-side request forgery (SSRF), in which the
 	// attacker cannot set headers.
 	RequireHeader *bool `yaml:"require_request_header"`
-	// DeniedAsMissing returns 404 instead of 403 for denied reads, for clients that probe several
-	// paths.
+	// DeniedAsMissing makes the agent respond to a denied read with 404 instead of 403. This helps
+	// clients that try several paths to find a secret.
 	DeniedAsMissing bool `yaml:"denied_as_missing"`
-	// ForwardWrites sends writes and deletions to the cluster as the agent's identity, which needs
-	// the role Writer.
+	// ForwardWrites makes the agent forward writes and deletions to the cluster, under the agent's
+	// own identity. That identity needs the Writer role.
 	ForwardWrites bool `yaml:"forward_writes"`
 
 	allowed localUsers
 }
 
-// maxVaultOfUser is the connection limit for each allowed user. All other users share one such
-// limit.
+// maxVaultOfUser is the maximum number of connections to the Vault API for each allowed user. All
+// users who are not allowed share a single limit of the same size.
 const maxVaultOfUser = 256
 
 func (c *VaultConfig) check() (err error) {
@@ -80,7 +80,9 @@ func (c *VaultConfig) listen(cluster *client.Client, execution string, log *slog
 	return server, err
 }
 
-// rejectVaultClients keeps Vault clients from taking the 404 of another API for a missing secret.
+// rejectVaultClients wraps the handler of a non-Vault API, and rejects requests from Vault clients
+// with a clear error. Those clients would otherwise get a 404, and conclude that the secret does
+// not exist.
 func rejectVaultClients(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.Header["X-Vault-Token"] != nil || r.Header["X-Vault-Request"] != nil {

@@ -21,9 +21,9 @@ import (
 	"github.com/hizo/hizo/api/vaultapi/wire"
 )
 
-// Handler caches nothing and fetches every secret from the cluster, so each read is audited and a
-// revocation or a write takes effect on the next read. It acts only as the agent's identity, and never
-// forwards a client's token or login credentials.
+// Handler serves Vault's HTTP API. It caches nothing and fetches every secret from the cluster. So
+// each read is audited, and a revocation or a write takes effect on the next read. Handler always
+// uses the agent's identity, and never forwards a client's token or login credentials.
 type Handler struct {
 	Cluster   *client.Client
 	Execution string // name of the run in the audit log
@@ -65,14 +65,15 @@ func (v *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	wire.WriteError(w, err)
 }
 
-// In each logInterval, at most maxLogged different reasons are logged, each once.
+// logOnce logs at most maxLogged distinct error messages per logInterval, and each message only
+// once.
 const (
 	logInterval = 10 * time.Minute
 	maxLogged   = 100
 )
 
-// logOnce logs why a request has failed, because many clients go on without reporting the error. It
-// omits the request's URL, which can contain a token.
+// logOnce logs why a request failed, because many clients do not report errors themselves. It does
+// not log the request's URL, which can contain a token.
 func (v *Handler) logOnce(level slog.Level, message string, reason error) {
 	text := reason.Error()
 	v.mu.Lock()
@@ -114,8 +115,9 @@ const (
 	maxDropped = 32 << 20 // maximum number of body bytes that are read and discarded
 )
 
-// readBody copies a request body of at most `limit` bytes. It also reads a longer body, because many
-// clients do not read the response until they have sent it. The server's read timeout limits the wait.
+// readBody copies a request body of at most `limit` bytes. If the body is longer, it discards up to
+// maxDropped more bytes before returning an error, because many clients do not read the response
+// until they have sent the whole body. The server's read timeout limits how long that takes.
 func readBody(r *http.Request, to io.Writer, limit int64) error {
 	n, err := io.CopyN(to, r.Body, limit+1)
 	switch {

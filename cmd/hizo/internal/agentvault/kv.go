@@ -29,8 +29,9 @@ func (v *Handler) kv(ctx context.Context, req wire.Request) (resp *wire.Response
 	if !hidden && !missingV1 {
 		return resp, err
 	}
-	// Report a missing secret only if the workload has other secrets in the vault. Otherwise the
-	// path may belong to a secrets engine that Hizo does not have, such as database/creds/ROLE.
+	// Return 404 only if the agent's identity can read other secrets in this vault. Otherwise deny
+	// the request: the path may be meant for a Vault secrets engine that Hizo does not have, such
+	// as database/creds/ROLE.
 	switch first, failed := v.nextInjectable(ctx, vault+"/"); {
 	case failed != nil:
 		return nil, failed
@@ -61,7 +62,8 @@ func (v *Handler) routeKV(
 	case "GET metadata":
 		known, err := v.describe(ctx, secret.Vault, secret.Path)
 		if v.ForwardWrites && client.IsReason(err, hizov1.ReasonPermissionDenied) {
-			// A Writer can list the versions of secrets that it cannot inject.
+			// Fall back to the Versions RPC. An identity with the Writer role can list a secret's
+			// versions even without the "inject" permission to read it.
 			known = &hizov1.InjectResponse_Whole{}
 			known.Versions, err = v.Cluster.Secrets().Versions(ctx,
 				&hizov1.VersionsRequest{Vault: secret.Vault, Path: secret.Path, WithMetadata: true})
@@ -111,10 +113,10 @@ func (v *Handler) describe(ctx context.Context, vault, path string) (*hizov1.Inj
 	return got.GetWhole(), err
 }
 
-// list returns the contents of a folder in a vault. If the agent's pipeline has secrets in the
-// vault, only those secrets are returned. Otherwise the result comes from the List RPC, which
-// requires the "list" permission. With ForwardWrites, the result has both, so that it includes the
-// secrets that a client has written.
+// list returns the contents of a folder in a vault. If the agent's pipeline includes secrets from
+// this vault, list returns only those secrets. Otherwise it calls the List RPC, which requires the
+// "list" permission. If ForwardWrites is set, list combines both sources, so that the result
+// includes secrets that a client has written.
 func (v *Handler) list(ctx context.Context, vault, folder string) (*wire.Response, error) {
 	granted, err := v.describe(ctx, vault, "")
 	if err != nil && !client.IsReason(err, hizov1.ReasonPermissionDenied) {
@@ -137,7 +139,8 @@ func (v *Handler) list(ctx context.Context, vault, folder string) (*wire.Respons
 	return wire.Keys(folder, paths)
 }
 
-// mounts lists the vaults in which the agent can inject a secret.
+// mounts responds with the list of vaults in which the agent has the "inject" permission on at
+// least one secret.
 func (v *Handler) mounts(ctx context.Context, w http.ResponseWriter) error {
 	mounts := wire.Object{}
 	for after := ""; ; {
@@ -154,8 +157,8 @@ func (v *Handler) mounts(ctx context.Context, w http.ResponseWriter) error {
 	}
 }
 
-// nextInjectable returns the first secret after the position VAULT/PATH that the agent can inject,
-// or nil.
+// nextInjectable returns the first secret whose name sorts after `after` (VAULT/PATH) and on which
+// the agent has the "inject" permission. It returns nil if there is none.
 func (v *Handler) nextInjectable(ctx context.Context, after string) (*hizov1.ListInjectableResponse_Secret, error) {
 	page, err := v.Cluster.Secrets().ListInjectable(ctx, &hizov1.ListInjectableRequest{After: after, Limit: 1})
 	if len(page.GetSecrets()) == 0 {
@@ -164,16 +167,19 @@ func (v *Handler) nextInjectable(ctx context.Context, after string) (*hizov1.Lis
 	return page.GetSecrets()[0], nil
 }
 
-// isSecret reports whether a secret exists, and the agent can inject it. Unlike a read, it leaves no
-// denial in the audit log. The path must be valid.
+// isSecret reports whether a secret exists and the agent has the "inject" permission on it. Unlike
+// an attempt to read the secret, this check never adds a denial to the audit log. The path must be
+// valid.
 func (v *Handler) isSecret(ctx context.Context, vault, path string) (bool, error) {
-	// Start just before the path: no valid path sorts between this position and the path itself.
+	// nextInjectable searches strictly after a position, so build a position just before the path.
+	// No valid path sorts between the two.
 	last, size := utf8.DecodeLastRuneInString(path)
 	next, err := v.nextInjectable(ctx, vault+"/"+path[:len(path)-size]+string(last-1)+string(utf8.MaxRune))
 	return next.GetVault() == vault && next.GetPath() == path, err
 }
 
-// isFolder reports whether a folder has a secret that the agent can inject.
+// isFolder reports whether the folder contains a secret on which the agent has the "inject"
+// permission.
 func (v *Handler) isFolder(ctx context.Context, vault, path string) (bool, error) {
 	next, err := v.nextInjectable(ctx, vault+"/"+path+"/")
 	return next.GetVault() == vault && strings.HasPrefix(next.GetPath(), path+"/"), err

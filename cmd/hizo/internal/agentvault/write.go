@@ -13,8 +13,8 @@ import (
 	"github.com/hizo/hizo/api/vaultapi/wire"
 )
 
-// write serves a request that is not a read, exactly as the cluster would serve it for the agent's
-// identity. Only the key/value engine can be reached this way.
+// write serves every request that is not a read. It behaves exactly like the cluster's own Vault
+// API would for the agent's identity, but supports only the key/value secrets engine.
 func (v *Handler) write(ctx context.Context, req wire.Request) (*wire.Response, error) {
 	if !v.ForwardWrites {
 		return nil, wire.Denied("hizo agent only reads: set vault_api.forward_writes, or send changes to the cluster")

@@ -27,10 +27,11 @@ import (
 type Config struct {
 	Cluster   *client.Client
 	Execution string // name of the job in the audit log; the broker appends its own ID
-	// Drain is how long sessions keep using the old credential after a rotation. After that, each
-	// session is closed as soon as it is idle. Whatever its value, idle sessions are closed shortly
-	// before a rotation or an expiring lease would terminate them. If Drain is 0, they stay open
-	// until then.
+	// Drain is how long sessions may keep using the old credential after a rotation. After that,
+	// each session is closed as soon as it is idle. If Drain is 0, there is no such limit.
+	//
+	// Regardless of Drain, idle sessions are closed shortly before a rotation or an expiring lease
+	// would terminate them.
 	Drain time.Duration
 	// Dir returns a private directory for sockets. It is called at most once, and the caller
 	// removes the directory.
@@ -42,8 +43,9 @@ type Config struct {
 
 const (
 	rejectAfter = time.Minute // new sessions are rejected if the cluster has not confirmed access for this long
-	// closeAfter is how long sessions stay open after the cluster last confirmed access to their
-	// upstream. It is also how long old sessions stay open after the upstream is reconfigured.
+	// closeAfter is how long sessions stay open after the cluster last confirmed that the broker
+	// may access their upstream server. It is also the longest time that existing sessions stay
+	// open after the upstream's settings change.
 	closeAfter = 10 * time.Minute
 	movedDrain = time.Minute // default of Config.Drain after the upstream is reconfigured
 	maxOfUser  = 4096        // connection limit per user and listener
@@ -57,8 +59,9 @@ const (
 // Broker proxies connections to upstream servers for one `hizo run` command or one agent. It is
 // safe for concurrent use.
 type Broker struct {
-	// Getenv reads the job's environment, whose settings the URLs of Resolve override. It defaults
-	// to os.Getenv. Set it before the first Resolve.
+	// Getenv reads the job's environment variables. The URLs that Resolve returns override
+	// connection settings found there. Getenv defaults to os.Getenv, and must be set before the
+	// first call to Resolve.
 	Getenv func(string) string
 
 	cfg Config
@@ -147,9 +150,9 @@ func (b *Broker) report(ctx context.Context) error {
 	b.mu.Lock()
 	for _, u := range b.upstreams {
 		for c := range u.credentials {
-			// Report only the secret that the upstream currently uses. The broker may have lost
-			// access to an earlier secret, and including that secret would make the cluster reject
-			// the whole report.
+			// Include a credential only if it comes from the secret that the upstream currently
+			// uses. The broker may have lost access to a secret that the upstream used before, and
+			// the cluster would reject the whole report if it named that secret.
 			if u.current != nil && c.Secret == u.current.Secret && c.Secret != "" {
 				versions[c.Secret] = min(cmp.Or(versions[c.Secret], c.Version), c.Version)
 			}
@@ -159,8 +162,8 @@ func (b *Broker) report(ctx context.Context) error {
 	return b.consumer.Use(ctx, versions)
 }
 
-// onSignal calls the `do` function after each receive from the `signals` channel, and retries the
-// call until it succeeds.
+// onSignal calls `do` each time it receives from the `signals` channel. If the call fails, onSignal
+// retries it until it succeeds.
 func (b *Broker) onSignal(signals <-chan struct{}, failure string, do func(context.Context) error) {
 	for {
 		select {

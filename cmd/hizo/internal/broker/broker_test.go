@@ -111,7 +111,7 @@ func testRejected(s *stage) {
 	s.equal(s.try() != nil, true)
 	s.equal(s.Close(s.Context()), nil)
 	s.has(s.records(), "connections so far 1, logins that the server rejected 1")
-	// a job's failed logins must not make the cluster release the credential again
+	// A job's failed logins must not make the broker fetch the credential from the cluster again.
 	s.equal(strings.Count(s.records(), "through"), 1)
 }
 
@@ -178,7 +178,8 @@ func testLeased(s *stage) {
 	s.pg.Exec(s, `ALTER USER "`+first+`" PASSWORD 'changed'`)
 	second := user()
 	s.equal(second != first, true)
-	// The sessions of the first lease stay open until shortly before its maximum lifetime is over.
+	// The sessions that use the first lease are scheduled to close shortly before that lease
+	// reaches its maximum lifetime.
 	s.awaitState(func(*upstream) bool {
 		margin := time.Unix(old.lease.Leases()[0].GetMaxExpiresUnix(), 0).Sub(old.drain.planned)
 		s.equal(margin > 0 && margin <= 2*time.Minute, true)
@@ -200,8 +201,8 @@ func testLeased(s *stage) {
 	awaitGone(third)
 }
 
-// When the upstream moves, a keep-alive client is switched to the new server, and the old server
-// never sees the new credential.
+// When an upstream's address changes, a client with a keep-alive connection is switched to the new
+// server. The old server never sees the new credential.
 func testMoved(s *stage) {
 	var seen [2]atomic.Value
 	move := func(i int) {
@@ -290,9 +291,10 @@ func testPorts(s *stage) {
 	s.equal(err != nil, true)
 }
 
-// Each field has one form, whichever other fields were resolved before. pydantic 2.14 rejects a URL
-// without a host (pydantic/pydantic#11023), and wandb 0.32 rejects a key of fewer than 40
-// characters. tools/connect/test_drivers.py gives the fields to real drivers.
+// The value of each connection field, such as "url", does not depend on which other fields were
+// resolved first. The values must suit real clients: pydantic 2.14 rejects a URL without a host
+// (pydantic/pydantic#11023), and wandb 0.32 rejects a key of fewer than 40 characters.
+// tools/connect/test_drivers.py tests the fields with real drivers.
 func testFields(s *stage) {
 	dir, pass, address := s.field("socket"), s.field("pass"), "127.0.0.1:"+s.field("port")
 	s.equal(len(pass), 40)
@@ -314,8 +316,8 @@ func testFields(s *stage) {
 	}
 }
 
-// A fixed port requires the pass. If another process has the port, the job must not start, or it
-// would send its pass and its data to that process.
+// A listener on a fixed port requires the listener's password. If another process is using that
+// port, the job must not start, because it would send the password and its data to that process.
 func testFixedPort(s *stage) {
 	other := must(loopback(0)(""))
 	_, port, _ := net.SplitHostPort(other.Addr().String())
@@ -355,8 +357,10 @@ func testSilence(s *stage) {
 	s.c.Await("new connections", func() bool { return s.try() == nil })
 }
 
-// Optuna 5.1 leaves its connection idle during a trial, and loses the trial if that connection is
-// closed: optuna/storages/_rdb/storage.py sets pool_pre_ping for MySQL only.
+// The broker closes idle sessions as late as possible, and only if necessary, because some jobs
+// cannot reconnect. For example, Optuna 5.1 leaves its connection idle during a trial, and loses
+// the trial if the connection is closed (optuna/storages/_rdb/storage.py sets pool_pre_ping for
+// MySQL only).
 func TestIdleSessionsAreEndedLateAndOnlyWhereNeeded(t *testing.T) {
 	const never = time.Duration(-1)
 	synctest.Test(t, func(t *testing.T) {

@@ -78,8 +78,9 @@ func (c *connection) Acquire(ctx context.Context, rejected *proxy.Credential) (*
 // Rejected implements proxy.Source.
 func (c *connection) Rejected() { c.u.handle.LoginRejected() }
 
-// Withheld implements proxy.Source. A job can cause any number of calls, so after a burst they are
-// reported together.
+// Withheld implements proxy.Source. It reports a response that the proxy did not forward to the
+// job. A job can cause any number of these, so only the first withheldBurst are reported
+// individually. Later ones are reported in aggregate.
 func (c *connection) Withheld(what string) {
 	u := c.u
 	if u.handle.ResponseWithheld() <= withheldBurst {

@@ -12,8 +12,9 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
 )
 
-// credential is one version of an upstream's credential. Each database connection or HTTP request
-// that uses the credential counts as one session, from the moment its login begins.
+// credential is one version of an upstream server's credential. It counts the sessions that use it.
+// A session is one database connection or one HTTP request, and is counted from the start of its
+// login.
 type credential struct {
 	*upstreams.Release
 	route  *route
@@ -69,9 +70,10 @@ func (c *credential) replacedBy(next *credential, drain time.Duration) {
 	}
 }
 
-// shortlyBefore returns the delay after which to close idle sessions that would be terminated at
-// the given time. Closing a session can cost a job hours of work, so it is done late. The last
-// tenth of the time, from 5 seconds to 5 minutes, lets busy sessions finish their transactions.
+// shortlyBefore returns how long to wait before closing idle sessions that would be terminated at
+// the time `end`. Closing a session can cost a job hours of work, so the wait is as long as
+// possible. It leaves a margin for busy sessions to finish their transactions: a tenth of the
+// remaining time, but at least 5 seconds and at most 5 minutes.
 func shortlyBefore(end time.Time) time.Duration {
 	left := time.Until(end)
 	return left - min(max(left/10, 5*time.Second), 5*time.Minute)
@@ -89,7 +91,8 @@ func newEvent() event {
 	return event{done: done, fire: sync.OnceFunc(func() { close(done) })}
 }
 
-// after schedules the event, unless it is already scheduled for an earlier time.
+// after schedules the event to fire after d. If the event is already scheduled for an earlier time,
+// after does nothing.
 func (e *event) after(d time.Duration) {
 	if at := time.Now().Add(d); e.planned.IsZero() || at.Before(e.planned) {
 		e.planned = at

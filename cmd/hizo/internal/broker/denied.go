@@ -14,7 +14,8 @@ const (
 	deniedPerNote = 20
 )
 
-// denials holds the requests that an upstream's option "allow" has denied since the last report.
+// denials holds the requests that were denied since the last report because the upstream's "allow"
+// option does not list them.
 type denials struct {
 	requests map[string]bool // "METHOD PATH"
 	unlisted int             // number of requests that did not fit into the map
@@ -38,9 +39,11 @@ func (u *upstream) recordDenial(err error) {
 	}
 }
 
-// ReportDenials passes the requests that were denied since its last call to Config.Note, in the
-// syntax of the option "allow". Close calls it too. Many clients hide a 403 or give up at the first
-// one, and reportFailure is rate-limited.
+// ReportDenials reports, through Config.Note, the requests that were denied since its last call. It
+// formats them in the syntax of the "allow" option. Close also calls it.
+//
+// Without this summary, users could miss denials: many clients hide a 403 or stop at the first one,
+// and reportFailure is rate-limited.
 func (b *Broker) ReportDenials() {
 	all := map[string]denials{}
 	b.mu.Lock()

@@ -153,7 +153,8 @@ func (s *stage) awaitUse(want string) {
 	s.c.Await(s.name+": consumers with the versions "+want, func() bool { return s.inUse() == want })
 }
 
-// records returns the details of this run's audit records, oldest first.
+// records returns the detail texts of the workload's "connect" audit records from this run, oldest
+// first.
 func (s *stage) records() string {
 	var rows []string
 	for _, r := range must(s.c.Engineer.Audit().Search(s.Context(), &hizov1.SearchRequest{

@@ -39,17 +39,20 @@ type Endpoint map[string]string
 // listeners holds the listeners of an upstream that Resolve uses.
 type listeners struct {
 	socket proxy.Endpoint // Address is the socket's path, or "" if no socket is open
-	// ports holds the TCP listeners by port. The key 0 is for references that name no port.
+	// ports holds the TCP listeners by port number. The key 0 holds the listener for references
+	// that do not specify a port.
 	ports map[uint16]proxy.Endpoint
-	// pass is shared by the ports that Resolve opens, so that #pass works at each of them.
+	// pass is the password of all TCP listeners that Resolve opens. They share it, so that a
+	// reference to the "pass" field is valid for each of them.
 	pass string
-	// admitAtSocket is the Admit function of the last socket that Listen opened, or nil.
+	// admitAtSocket is the Listener.Admit function of the most recent Unix socket that Listen
+	// opened, or nil if there is none.
 	admitAtSocket func(net.Conn) (uint32, bool)
 }
 
-// passLength returns the length of the password that jobs send to a listener, without its prefix.
-// Clients check the length of an API key: GitHub's expect 36 characters after "ghp_", and wandb
-// 0.32 expects at least 40 in total.
+// passLength returns the length of the password that jobs send to a listener, not including its
+// prefix. Some clients check the length of an API key. GitHub clients expect 36 characters after
+// "ghp_", and wandb 0.32 expects at least 40 characters in total.
 func passLength(prefix string) int { return max(36, 40-len(prefix)) }
 
 // Listen opens a listener for an upstream server and serves it until Close is called. Later calls
@@ -84,10 +87,10 @@ func (b *Broker) Listen(ctx context.Context, n name.Upstream, l Listener) (Endpo
 	return details, nil
 }
 
-// Resolve returns the connection detail that ref names, such as a URL. The result does not change
-// until Close, and its form does not depend on other references. If no suitable listener exists,
-// Resolve opens one for the user of this process. It fails if ref.Port is in use, or if the
-// upstream's protocol has no such field.
+// Resolve returns the connection detail that ref names, such as a URL. The result stays the same
+// until Close, and does not depend on which other references were resolved. If no suitable listener
+// exists, Resolve opens one that admits the OS user of this process. It fails if ref.Port is in
+// use, or if the upstream's protocol has no such field.
 func (b *Broker) Resolve(ctx context.Context, ref name.ConnectReference) (string, error) {
 	b.opening.Lock()
 	defer b.opening.Unlock()
@@ -116,7 +119,8 @@ func (b *Broker) Resolve(ctx context.Context, ref name.ConnectReference) (string
 	return text, nil
 }
 
-// describe returns a field of a listener, or "" if the protocol has no such field.
+// describe returns one connection detail of the listener `at`, such as its URL or port. It returns
+// "" if the protocol has no such field.
 func describe(p proxy.Protocol, field string, at proxy.Endpoint) string {
 	host, port, _ := net.SplitHostPort(at.Address) // fails for a socket, whose fields use neither
 	switch field {
@@ -142,9 +146,10 @@ func (u *upstream) openSocket() (_ proxy.Endpoint, err error) {
 	return u.socket, err
 }
 
-// openPort returns the listener on a loopback port, which it opens if necessary. The port 0 stands
-// for any free port. The users of an agent's socket are admitted too, because the agent's templates
-// pass references on to them.
+// openPort returns the listener on a loopback port, and opens it if necessary. Port 0 means any
+// free port. The listener admits the OS user of this process. In an agent, it also admits the users
+// who may connect to the upstream's Unix socket, because the agent's templates can give them the
+// port's address.
 func (u *upstream) openPort(port uint16) (proxy.Endpoint, error) {
 	if at, ok := u.ports[port]; ok {
 		return at, nil
@@ -180,9 +185,10 @@ func (b *Broker) privateSocket(socket string) (net.Listener, error) {
 	return net.Listen("unix", filepath.Join(dir, socket))
 }
 
-// ownUser returns an Admit function that allows only the user of this process. If `named` is false,
-// the kernel cannot identify the peer's user, and every connection is admitted. Access then depends
-// on the listener's password or on the permissions of the socket's directory.
+// ownUser returns an Admit function that allows only the OS user of this process. The `named`
+// argument says whether the kernel can identify the peer's user. If it cannot, the function admits
+// every connection, and only the listener's password or the permissions of the socket's directory
+// restrict access.
 func ownUser(named bool) func(net.Conn) (uint32, bool) {
 	return func(conn net.Conn) (uint32, bool) {
 		uid, err := sockpeer.UID(conn)
@@ -211,7 +217,8 @@ func (u *upstream) listen(cfg Listener) (at proxy.Endpoint, err error) {
 			at.Pass = local.PassPrefix + (rand.Text() + rand.Text())[:length]
 		}
 	} else if local.Socket != "" {
-		// Clients of this protocol expect the socket's directory, and append the file name.
+		// Clients of this protocol are configured with the socket's directory, and append the file
+		// name themselves.
 		at.Dir = filepath.Dir(at.Address)
 	}
 	u.b.working.Go(func() { u.accept(l, cfg, at.Pass) })

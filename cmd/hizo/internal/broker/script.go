@@ -10,8 +10,8 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
 )
 
-// Script returns a POSIX shell script that sets one variable for each detail, such as URL and PASS.
-// For an HTTP listener, it also adds the host to no_proxy and NO_PROXY.
+// Script returns a POSIX shell script that sets one variable for each connection detail, such as
+// URL and PASS. For an HTTP listener, the script also adds the host to no_proxy and NO_PROXY.
 func (at Endpoint) Script() (script string) {
 	for _, field := range slices.Sorted(maps.Keys(at)) {
 		script += fmt.Sprintf("%s='%s'\n", strings.ToUpper(field), strings.ReplaceAll(at[field], "'", `'\''`))
@@ -22,7 +22,8 @@ func (at Endpoint) Script() (script string) {
 	return script
 }
 
-// PassOfScript returns the pass in a result of Endpoint.Script, or "" if it has none.
+// PassOfScript extracts the listener's password from a script that Endpoint.Script generated. It
+// returns "" if the script has no password.
 func PassOfScript(script string) string {
 	_, rest, _ := strings.Cut("\n"+script, "\n"+strings.ToUpper(name.ConnectPass)+"='")
 	pass, _, _ := strings.Cut(rest, "'")

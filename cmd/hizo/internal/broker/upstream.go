@@ -110,9 +110,9 @@ func (u *upstream) handleGrant(state upstreams.State, asked time.Time) {
 	u.notifyWaiters()
 }
 
-// handleDenial handles a request that the cluster denied, and reports whether the denial is final.
-// The first "unauthenticated" error is not final: the client may have logged in again and replaced
-// its token while the RPC was pending.
+// handleDenial handles a request that the cluster denied, and reports whether the denial is final,
+// meaning that access is revoked. The first "unauthenticated" error is not final, because the
+// broker may have logged in again and replaced its token while the RPC was pending.
 func (u *upstream) handleDenial(why error) bool {
 	u.b.mu.Lock()
 	known := u.revoked
@@ -151,8 +151,8 @@ func (u *upstream) revokeLeases(ctx context.Context) {
 	}
 }
 
-// load fetches a credential unless the current credential is up to date. It must not be called
-// concurrently.
+// load fetches a new credential from the cluster if the current one is outdated. It must not be
+// called concurrently.
 func (u *upstream) load(ctx context.Context) error {
 	u.revokeLeases(ctx)
 	u.b.mu.Lock()
@@ -191,8 +191,8 @@ func (u *upstream) load(ctx context.Context) error {
 	return nil
 }
 
-// stopIfDenied closes all sessions if err means that the cluster has denied a new credential. The
-// watch method handles a rejected token.
+// stopIfDenied closes all sessions if err means that the cluster has denied the request for a new
+// credential. It ignores "unauthenticated" errors, which u.watch handles.
 func (u *upstream) stopIfDenied(err error) {
 	if client.IsDenial(err) && !client.IsReason(err, hizov1.ReasonUnauthenticated) {
 		u.b.mu.Lock()

@@ -37,8 +37,8 @@ type Command struct {
 	Masks *mask.Patterns
 }
 
-// Check returns an error for arguments that cannot be passed to the command unchanged. Such
-// arguments exist only on Windows.
+// Check returns an error if an argument cannot be passed to the command unchanged. That can happen
+// only on Windows, so this implementation always returns nil.
 func (Command) Check() error { return nil }
 
 // StartError reports why the system could not start a command.
@@ -71,10 +71,10 @@ func (s Status) ExitCode() int {
 	return s.Code
 }
 
-// Raise terminates this process with the signal that killed the child, if that was SIGHUP, SIGINT,
-// SIGTERM or SIGKILL. The Go runtime would intercept other signals. Raise does nothing if this
-// process is PID 1, which cannot kill itself with a signal. Close the Supervisor before calling
-// Raise.
+// Raise terminates this process with the same signal that killed the child. It does so only for
+// SIGHUP, SIGINT, SIGTERM and SIGKILL, because the Go runtime would intercept other signals. Raise
+// does nothing if this process is PID 1, which cannot kill itself with a signal. Close the
+// Supervisor before calling Raise.
 func (s Status) Raise() {
 	switch s.Signal {
 	case unix.SIGHUP, unix.SIGINT, unix.SIGTERM, unix.SIGKILL:
@@ -112,9 +112,9 @@ func (c *Child) Pid() int { return c.pid }
 // Done returns a channel that is closed when the child has exited and its output has been written.
 func (c *Child) Done() <-chan struct{} { return c.done }
 
-// Status waits for the child to exit and returns its exit status. If the child succeeded but some
-// of its masked output could not be written, the exit code is 1, because the child could not notice
-// that failure itself.
+// Status waits for the child to exit and returns its exit status. If the child succeeded but this
+// process failed to write some of the child's masked output, Status returns exit code 1. The child
+// itself cannot detect that write failure.
 func (c *Child) Status() Status {
 	<-c.exited
 	if c.status == (Status{}) && c.outputs.lost.Load() {

@@ -239,9 +239,9 @@ func TestTerminalStaysATerminal(t *testing.T) {
 	}
 }
 
-// sleeper starts a background command that a shell can wait for, instead of calling sleep in a
-// loop. A loop would be unreliable: dash forks with vfork(2), so if a signal stops a child before
-// its exec, dash stays blocked and cannot be stopped itself.
+// sleeper is a shell fragment that starts a long background sleep, which the script can then wait
+// for. Calling sleep in a loop would be unreliable. dash forks with vfork(2), so if a signal stops
+// the new process before its exec, dash stays blocked and cannot be stopped.
 const sleeper = `sleep 1000 >/dev/null &`
 
 // ^Z stops both the child and the parent, as the waiting shell expects, and restores the terminal

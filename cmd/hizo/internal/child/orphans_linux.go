@@ -40,9 +40,9 @@ type childInfo struct {
 	pid int32
 }
 
-// reapEnded reaps the orphaned processes that have exited. It returns false if it has to stop at an
-// exited child in the `owned` set. waitid keeps returning such a child until the code that started
-// the child reaps it.
+// reapEnded reaps the orphaned processes that have exited. It stops early and returns false if it
+// finds an exited child that is in the `owned` set. Only the code that started that child may reap
+// it, and until then waitid keeps returning the same child.
 func reapEnded() bool {
 	owned.Lock()
 	defer owned.Unlock()

@@ -16,8 +16,8 @@ import (
 	"github.com/hizo/hizo/cmd/internal/daemon"
 )
 
-// drainAfter is how long to wait for more output after the child has exited. A process that the
-// child left behind can keep the output open forever.
+// drainAfter is how long to wait for more output after the child has exited. The limit is needed
+// because a surviving descendant of the child can keep the output open forever.
 const drainAfter = 2 * time.Second
 
 // outputs masks the output of a child and copies it to the output streams of this process.
@@ -32,8 +32,8 @@ type outputs struct {
 	lost        atomic.Bool  // whether output could not be written
 }
 
-// add registers a copy from this process's end of a pipe or PTY to an output stream. Copying begins
-// when o.start is called.
+// add registers `from`, this process's end of a pipe or PTY, to be copied to the output stream
+// `to`. Copying begins when o.start is called.
 func (o *outputs) add(from, to *os.File) {
 	o.from, o.to = append(o.from, from), append(o.to, to)
 }
@@ -61,8 +61,8 @@ func (o *outputs) start(p *mask.Patterns) {
 	}
 }
 
-// stream writes masked output to an output stream of this process. It blocks while the stream does,
-// which slows the child down as if it wrote to the stream itself.
+// stream writes masked output to an output stream of this process. Writes block while that output
+// stream blocks, so the child gets the same backpressure as if it wrote there directly.
 type stream struct {
 	outputs *outputs
 	to      *os.File
@@ -82,15 +82,17 @@ func (s stream) Write(p []byte) (int, error) {
 		return n, err
 	}
 	s.outputs.reportLoss(err)
-	// A pipe cannot pass these errors on to the child. Keep copying, because closing the pipe would
-	// kill the child with SIGPIPE, which a full disk does not do.
+	// The child writes to a pipe, so it cannot be told about a full disk or a similar limit. Drop
+	// the data and keep copying. Returning the error would close the pipe and kill the child with
+	// SIGPIPE, whereas a full disk would not have killed it.
 	if errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) || errors.Is(err, syscall.EFBIG) {
 		return len(p), nil
 	}
 	return n, err
 }
 
-// reportLoss notes that output was lost, and prints the first cause.
+// reportLoss records that some of the child's output was lost. On the first call, it also prints
+// the cause.
 func (o *outputs) reportLoss(why error) {
 	if !o.lost.Swap(true) {
 		fmt.Fprintf(daemon.Log, "hizo: some output of the command is lost: %v\n", why)
@@ -98,7 +100,8 @@ func (o *outputs) reportLoss(why error) {
 }
 
 // drain waits until all output is copied, or until no output has arrived for the drainAfter period.
-// It waits for a blocked output stream without a limit, unless a signal has asked the job to end.
+// While a write to this process's own output is blocked, drain keeps waiting indefinitely. That
+// stops being the case once a signal has asked the job to terminate.
 func (o *outputs) drain() {
 	drained := make(chan struct{})
 	go func() { o.copies.Wait(); close(drained) }()

@@ -12,9 +12,9 @@ var owned = struct {
 	pids map[int]bool
 }{pids: map[int]bool{}}
 
-// own calls the `start` function, which must start a process and return its PID. It then keeps the
-// Supervisor from reaping that process as an orphan. The caller must wait for the process and then
-// call disown.
+// own calls `start`, which must start a process and return its PID. It adds the PID to the `owned`
+// set, so that the Supervisor does not reap that process as an orphan. The caller must wait for the
+// process and then call disown.
 func own(start func() (int, error)) error {
 	owned.Lock()
 	defer owned.Unlock()

@@ -10,12 +10,12 @@ import (
 )
 
 const (
-	// probeWait is how long to wait before forwarding a signal to the child. The wait leaves time
-	// to detect that the sender is signaling every process of the job, which makes forwarding
-	// unnecessary.
+	// probeWait is how long to wait before forwarding a signal to the child. During the wait,
+	// signalProbe can detect that the signal was sent to every process of the job. The child has
+	// then already received it, so it is not forwarded.
 	probeWait = 250 * time.Millisecond
-	// probeMemory is the time window in which a signal to signalProbe and the same signal to this
-	// process count as one event.
+	// probeMemory is the maximum time between the same signal reaching signalProbe's idle process
+	// and reaching this process, for the two to be treated as one broadcast.
 	probeMemory = time.Second
 )
 
@@ -23,9 +23,9 @@ const (
 // do. The child has then already received the signal, and must not get it twice. The probe runs an
 // idle process alongside the child, and checks whether the same signal killed the idle process.
 //
-// The idle process is /bin/cat, so `killall hizo` does not signal it. The process runs in its own
-// session, so it also misses signals sent to the job's process group. If /bin/cat is missing, every
-// signal is forwarded.
+// Only such broadcasts must reach the idle process. It is /bin/cat, so `killall hizo` does not
+// match it. It runs in its own session, so signals to the job's process group do not reach it. If
+// /bin/cat is missing, every signal is forwarded.
 type signalProbe struct {
 	seen chan observedSignal
 	stop context.CancelFunc
@@ -78,8 +78,8 @@ func startIdle(ctx context.Context) *exec.Cmd {
 	return cmd
 }
 
-// saw reports whether the probe also received sig after the child was started. It waits up to
-// probeWait.
+// saw reports whether the probe's idle process also received sig after `started`, the child's start
+// time. It waits up to probeWait for that to happen.
 func (w *signalProbe) saw(sig syscall.Signal, started time.Time) bool {
 	switch sig {
 	case unix.SIGTERM, unix.SIGINT, unix.SIGHUP, unix.SIGQUIT, unix.SIGUSR1, unix.SIGUSR2:

@@ -7,7 +7,8 @@ import (
 	"time"
 )
 
-// signalProbe is needed on Linux only, where systemd and Slurm signal every process of a job.
+// signalProbe does nothing on this platform. It is needed only on Linux, where systemd and Slurm
+// send a signal to every process of a job.
 type signalProbe struct{}
 
 func newSignalProbe() *signalProbe                      { return nil }

@@ -236,8 +236,9 @@ func (c *Child) resize() {
 	}
 }
 
-// suspend restores the terminal settings and sends SIGSTOP to `whom`, which is this process's PID,
-// or 0 for its whole process group. Forward handles the later SIGCONT.
+// suspend restores the terminal settings and sends SIGSTOP to `whom`. Pass this process's PID to
+// stop only this process, or 0 to stop its whole process group. Forward handles the SIGCONT that
+// resumes it.
 func (k *Supervisor) suspend(whom int) {
 	if k.tty != nil {
 		k.tty.park()
@@ -267,8 +268,8 @@ func (k *Supervisor) resume(c *Child) {
 func (k *Supervisor) stopped(c *Child, sig syscall.Signal) {
 	switch {
 	case k.tty == nil || sig == unix.SIGSTOP:
-		// There is nothing to do. Either there is no terminal and so no ^Z, or the child got
-		// SIGSTOP. Code in this package that sends SIGSTOP also suspends this process.
+		// There is nothing to do. Without a terminal, the user cannot have pressed ^Z. If the child
+		// got SIGSTOP from this package, the code that sent it also suspends this process.
 	case c.pty == nil && (sig == unix.SIGTTIN || sig == unix.SIGTTOU) && k.tty.inForeground():
 		// The child was suspended for using the terminal from the background. The shell has since
 		// moved this process to the foreground, so give the terminal to the child and resume the

@@ -14,9 +14,9 @@ import (
 
 func isTerminal(f *os.File) bool { return f != nil && term.IsTerminal(int(f.Fd())) }
 
-// terminal is the terminal that this process reads from. Its methods block SIGTTOU while they
-// change the terminal's settings. An uncaught SIGTTOU would suspend this process, and a caught one
-// would make the kernel restart the system call forever.
+// terminal is the terminal that this process reads from. Its methods block the SIGTTOU signal while
+// they change the terminal's settings. If SIGTTOU were left at its default, it would suspend this
+// process. If it were caught, the kernel would restart the system call forever.
 type terminal struct {
 	fd     int
 	group  int         // process group of this process
@@ -28,7 +28,7 @@ type terminal struct {
 	closed bool // disables makeRaw permanently
 }
 
-// openTerminal returns nil if f is not a terminal.
+// openTerminal returns a terminal for f, or nil if f is not a terminal.
 func openTerminal(f *os.File) *terminal {
 	if !isTerminal(f) {
 		return nil
@@ -90,9 +90,9 @@ func (t *terminal) restore() {
 	}
 }
 
-// park restores the terminal settings before this process is suspended, and disables raw mode until
-// unpark is called. Otherwise another thread could re-enable raw mode just before it stops, and
-// leave the shell with the wrong settings.
+// park restores the terminal settings before this process is suspended. It also makes makeRaw a
+// no-op until unpark is called. Otherwise another goroutine could re-enable raw mode just before
+// the process stops, and leave the shell with the wrong settings.
 func (t *terminal) park() {
 	t.mu.Lock()
 	t.parked = true

@@ -33,8 +33,8 @@ func (n *PipelineName) UnmarshalText(text []byte) (err error) {
 	return err
 }
 
-// WorkloadName is a command-line argument of the form VAULT/NAME or workload/VAULT/NAME. It holds
-// the first form.
+// WorkloadName is a command-line argument that names a workload. Users may write VAULT/NAME or
+// workload/VAULT/NAME. The stored value is always VAULT/NAME.
 type WorkloadName string
 
 // UnmarshalText implements encoding.TextUnmarshaler.
@@ -80,8 +80,9 @@ func (p *VaultPrefix) UnmarshalText(text []byte) error {
 	return err
 }
 
-// ParseOptions parses the --option flags: NAME=VALUE, or NAME=@FILE for a file's content. If a name
-// is repeated, the last value wins. Each option passes CheckRecordedURL.
+// ParseOptions parses the --option flags. Each has the form NAME=VALUE, or NAME=@FILE to read the
+// value from a file. If a name is repeated, the last value wins. Each value is checked with
+// CheckRecordedURL.
 func (s *Session) ParseOptions(list []string) (map[string]string, error) {
 	out := make(map[string]string, len(list))
 	for _, text := range list {
@@ -104,14 +105,15 @@ func (s *Session) ParseOptions(list []string) (map[string]string, error) {
 	return out, nil
 }
 
-// keyParameter matches a query parameter that has a value, and whose name suggests a credential.
-// Azure Functions call theirs "code".
+// keyParameter matches the names of URL query parameters that suggest a credential. It includes
+// "code", which is what Azure Functions call their key parameter.
 var keyParameter = regexp.MustCompile(
 	`(?i)^[\w.-]*(key|token|secret|pass|pwd|auth|credential|jwt|bearer|signature)[\w.-]*$|^(sig|code)$`)
 
-// CheckRecordedURL warns if value is a URL with a query parameter that looks like a credential. Call
-// it before sending a setting that the cluster stores unencrypted and audits. At a terminal, it
-// returns an error unless the user confirms. `what` names the setting.
+// CheckRecordedURL warns if value is a URL with a query parameter that looks like a credential.
+// Call it before sending a setting that the cluster stores unencrypted and writes to the audit log.
+// At a terminal, it also asks for confirmation, and returns an error if the user declines. `what`
+// names the setting.
 func (s *Session) CheckRecordedURL(what, value string) error {
 	base, query, _ := strings.Cut(strings.TrimSpace(value), "?")
 	if !strings.Contains(base, "://") {

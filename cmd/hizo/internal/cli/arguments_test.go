@@ -7,8 +7,9 @@ import (
 	"testing"
 )
 
-// Datadog takes its key as ?dd-api-key= (vectordotdev/vector#2441), Azure as ?code= or ?sig=. In an
-// option, such a key would stay in the audit log.
+// Some services accept an API key in the URL: Datadog as ?dd-api-key= (vectordotdev/vector#2441),
+// and Azure as ?code= or ?sig=. hizo must warn about such a URL in an option, because the key would
+// be recorded in the audit log.
 func TestWarningOfKeyInURL(t *testing.T) {
 	for query, want := range map[string]bool{
 		"?dd-api-key=s3cret": true, "?a=1&Token=s3cret": true, "?a=1;sig=s3cret": true, "?code=s3cret": true,

@@ -47,9 +47,9 @@ func (s *Session) Fail(err error) int {
 	return code
 }
 
-// mayContainUntrustedText reports whether err can contain text that other users wrote. This is true
-// for rotation failures and for errors from the cluster. The exception is ReasonInvalid, which only
-// describes the caller's own request.
+// mayContainUntrustedText reports whether err can contain text that other users wrote. That applies
+// to rotation failures, and to all errors from the cluster except ReasonInvalid. A ReasonInvalid
+// error only describes the caller's own request.
 func mayContainUntrustedText(err error) bool {
 	if e, ok := errors.AsType[*client.Error](err); ok {
 		return e.Reason != hizov1.ReasonInvalid

@@ -70,9 +70,9 @@ func WriteNew(path string, data []byte, mode os.FileMode) error {
 	return errors.Join(err, f.Sync(), f.Close())
 }
 
-// CheckNew returns an error if a file exists at `path`. An empty path is accepted. Call CheckNew
-// before requesting a secret that is issued only once, so that the secret is not lost when WriteNew
-// fails.
+// CheckNew returns an error if a file exists at `path`. It returns nil for an empty path. Call
+// CheckNew before requesting a secret that is issued only once. Otherwise WriteNew could fail on
+// the existing file, and the secret would be lost.
 func CheckNew(path string) error {
 	if path == "" {
 		return nil

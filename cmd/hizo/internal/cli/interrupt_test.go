@@ -13,9 +13,9 @@ import (
 	"github.com/hizo/hizo/cluster/clustertest"
 )
 
-// A signal arrives after a command's first request has completed. The error message must say
-// whether anything may have changed. That depends on the first request, not on the request that the
-// signal interrupted.
+// In this test, a signal interrupts a command's second request, after the first one has completed.
+// The error message must say whether the cluster may have changed. It must take the first request
+// into account, not just the interrupted one.
 func TestInterruptedCommandTellsTheTruth(t *testing.T) {
 	c := apitest.Start(t, apitest.Options{Options: clustertest.Options{Nodes: 1}})
 	for method, want := range map[string]string{

@@ -202,7 +202,8 @@ func MarshalJSON(v any) ([]byte, error) {
 // documents.
 type Stream struct {
 	Session *Session
-	// printf format of one row; it has fixed column widths, because later rows are not known yet
+	// Format is the printf format of one row. It must have fixed column widths, because rows are
+	// printed before later rows are known.
 	Format string
 	Head   []string
 	begun  bool

@@ -12,8 +12,8 @@ import (
 	"github.com/hizo/hizo/api/name"
 )
 
-// VariableText describes the source of a variable's value. An encrypted variable is summarized,
-// because its ciphertext is long.
+// VariableText describes the source of a pipeline variable's value. For an encrypted variable it
+// returns a short summary instead of the long ciphertext.
 func VariableText(v *hizov1.PipelineVariable) string {
 	switch {
 	case v.GetReference() != "":
@@ -46,8 +46,9 @@ func ListAllPipelines(ctx context.Context, cl *client.Client, vault string) (*hi
 	}
 }
 
-// ParsePipelineVariable parses NAME=REFERENCE, NAME=encrypted or NAME=hizo:v1:…. It rejects any
-// other value. The error does not quote that value, which may be a secret.
+// ParsePipelineVariable parses an argument of the form NAME=REFERENCE, NAME=encrypted (the literal
+// word) or NAME=hizo:v1:…. It rejects any other value. The error does not quote the rejected value,
+// which may be a secret.
 func ParsePipelineVariable(arg string) (*hizov1.PipelineVariable, error) {
 	if name.IsAllFields(arg) {
 		return &hizov1.PipelineVariable{Name: name.AllFields, Reference: arg}, nil

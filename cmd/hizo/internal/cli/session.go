@@ -105,9 +105,9 @@ func (s *Session) Connect() (*client.Client, error) {
 	return s.Client, err
 }
 
-// NoticeOnce returns a function that prints a notice from the cluster unless the notice repeats the
-// previous one. The last notice is saved in the given file, so later commands do not repeat it
-// either.
+// NoticeOnce returns a function that prints notices from the cluster. The function skips a notice
+// that is the same as the previous one. The last notice is saved in the file at path, so that later
+// commands skip it too.
 func (s *Session) NoticeOnce(path string) func(string) {
 	var mu sync.Mutex
 	var shown string
@@ -144,7 +144,7 @@ func (s *Session) TokenPath() (string, error) {
 	return filepath.Join(dir, "hizo", "token"), nil
 }
 
-// warnIfReadable warns if other users can read a credential file. It does not fail, because
+// warnIfReadable warns if other users can read a credential file. This is only a warning, because
 // credential files on mounted volumes are often readable by others. It does nothing on Windows,
 // which has no file modes.
 func (s *Session) warnIfReadable(path string) {

@@ -23,7 +23,7 @@ func (d *Duration) UnmarshalText(text []byte) error {
 func (d Duration) Seconds() int64 { return int64((time.Duration(d) + time.Second - 1) / time.Second) }
 
 // Time is a command-line argument for a point in time, stored as Unix milliseconds. It accepts a
-// date, a time, or a duration before now.
+// date, a time, or a duration, which means that long ago.
 type Time int64
 
 // UnmarshalText implements encoding.TextUnmarshaler.

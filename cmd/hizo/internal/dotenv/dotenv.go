@@ -34,11 +34,12 @@ const (
 
 // Variable is one assignment in an environment file.
 type Variable struct {
-	// Name consists of ASCII letters, digits, '_', '-' and '.'. It need not be a ValidName.
+	// Name consists of ASCII letters, digits, '_', '-' and '.'. It does not have to satisfy
+	// ValidName.
 	Name, Value string
 	Line        int
-	// Literal is Value with a NUL byte in place of each nonempty text that came from another
-	// variable. It thus holds only what the file's author wrote in this assignment.
+	// Literal is like Value, except that each nonempty expansion of another variable is replaced by
+	// a NUL byte. So it contains only the text that the file's author wrote in this assignment.
 	Literal string
 	// Err is set if the value requires a variable that is missing, as in ${NAME:?}.
 	Err error
@@ -46,7 +47,8 @@ type Variable struct {
 
 // File is a parsed environment file.
 type File struct {
-	// Variables lists all assignments in the order of the file. The last one of a name counts.
+	// Variables lists all assignments in file order. If a name is assigned more than once, the last
+	// assignment wins.
 	Variables []Variable
 	Warnings  []string
 	Inherited []string // names that were expanded from the environment
@@ -132,7 +134,8 @@ func Parse(text string, env map[string]string, resolve func(Variable) (string, e
 	return p.file, nil
 }
 
-// A warning says how programs differ on a line, what Hizo does, or how to remove the difference.
+// A warning is a message about a line that other programs parse differently. It says how they
+// differ, what Hizo does, or how to rewrite the line.
 type warning string
 
 const (
@@ -199,14 +202,16 @@ func (p *parser) takeWhile(f func(rune) bool) string {
 	return p.take(len(p.text) - len(strings.TrimLeftFunc(p.text, func(r rune) bool { return r != '\n' && f(r) })))
 }
 
-// restOfLine removes the rest of the line and its end, and returns the former.
+// restOfLine consumes the rest of the line, including the newline. It returns the text without the
+// newline.
 func (p *parser) restOfLine() string {
 	rest := p.takeWhile(func(rune) bool { return true })
 	p.take(min(1, len(p.text)))
 	return rest
 }
 
-// space removes and returns white space. bash knows only spaces and tabs as such.
+// space consumes and returns white space within the current line. It warns about any character
+// other than a space or a tab, because bash does not treat those as white space.
 func (p *parser) space() string {
 	s := p.takeWhile(unicode.IsSpace)
 	if strings.Trim(s, " \t") != "" {
@@ -221,8 +226,9 @@ func endsLine(s string) bool {
 	return s == "" || s[0] == '\n' || s[0] == '#'
 }
 
-// statement reads one line, or several if a quoted value spans them. It stores an assignment in
-// p.v. It returns the reason if the line is invalid.
+// statement parses one line, or several lines if a quoted value spans them. If the line is an
+// assignment, statement stores it in p.v. It returns an error message if the line is invalid, and
+// "" otherwise.
 func (p *parser) statement() string {
 	if p.space(); endsLine(p.text) {
 		p.restOfLine()
@@ -269,7 +275,8 @@ func (p *parser) statement() string {
 	return reason
 }
 
-// setByBash reports whether bash maintains a variable itself, whatever a file assigns to it.
+// setByBash reports whether bash controls the variable's value itself, regardless of what a file
+// assigns to it.
 func setByBash(name string) bool {
 	switch name {
 	case "_", "UID", "EUID", "PPID", "GROUPS", "RANDOM", "SRANDOM", "SECONDS", "LINENO", "SHELLOPTS", "BASHOPTS",
@@ -279,8 +286,8 @@ func setByBash(name string) bool {
 	return false
 }
 
-// defaultInBash reports whether bash gives a variable a value if nothing else sets it ("Shell
-// Variables" in its manual).
+// defaultInBash reports whether bash gives the variable a default value when it is otherwise unset
+// ("Shell Variables" in the bash manual).
 func defaultInBash(name string) bool {
 	switch name {
 	case "BASH", "COMP_WORDBREAKS", "HOSTNAME", "HOSTTYPE", "IFS", "MACHTYPE", "OPTERR", "OPTIND", "OSTYPE", "PATH",
@@ -314,8 +321,9 @@ func (p *parser) unquoted(exported bool) string {
 	return p.expand(line, false, 0)
 }
 
-// quoted reads a value in single or double quotes, and the rest of its last line. For python-dotenv
-// and Docker Compose, a backslash keeps both kinds of quote from ending the value.
+// quoted reads a value in single or double quotes, and the rest of the line on which it ends. As in
+// python-dotenv and Docker Compose, a quote that follows a backslash does not end the value. That
+// holds for single quotes too.
 func (p *parser) quoted() (reason string) {
 	quote, end := p.text[0], 1
 	for ; end < len(p.text) && p.text[end] != quote; end++ {
@@ -351,8 +359,9 @@ func (p *parser) quoted() (reason string) {
 	return reason
 }
 
-// shellQuoted reads a value that only a shell accepts, as programs write it for shells: texts in
-// single quotes that end with a backslash, or that are joined by \', \\ or "'".
+// shellQuoted reads a single-quoted value that only a shell can parse. Programs generate such
+// values when they quote text for a shell. The value either ends with a backslash, or consists of
+// several single-quoted parts that are joined by \', \\ or "'".
 func (p *parser) shellQuoted() bool {
 	for s := p.text; ; {
 		switch {

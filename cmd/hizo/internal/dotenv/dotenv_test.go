@@ -78,8 +78,9 @@ func TestParseErrorsNameTheLineAndNotTheText(t *testing.T) {
 	}
 }
 
-// The values that Hizo chooses where python-dotenv 1.2.4, Docker Compose 5.5.1 and bash 5.2 differ.
-// TestRecordedVerdicts covers the files on which the first two agree.
+// This test lists the values that Hizo chooses for files on which python-dotenv 1.2.4, Docker
+// Compose 5.5.1 and bash 5.2 disagree. TestRecordedVerdicts covers the files on which python-dotenv
+// and Docker Compose agree.
 func TestValuesWhereProgramsDiffer(t *testing.T) {
 	for _, c := range []struct{ file, value, warning string }{
 		{"A=pa$word", "pa$word", "line 1 (A): a '$' is kept"}, // only python-dotenv keeps the password whole
@@ -104,7 +105,8 @@ func TestValuesWhereProgramsDiffer(t *testing.T) {
 	}
 }
 
-// bash 5.2 sets variables such as HOSTNAME itself, so ${HOSTNAME:-x} is "x" only in other programs.
+// bash 5.2 sets variables such as HOSTNAME itself. So ${HOSTNAME:-x} expands to the host name in
+// bash, but to "x" in other programs. Hizo must warn about such variables.
 func TestVariablesOfBashCauseWarnings(t *testing.T) {
 	bash := exec.Command("bash", "--norc", "-c", ":; compgen -v")
 	bash.Env = []string{}
@@ -134,7 +136,8 @@ func FuzzParse(f *testing.F) {
 			if len(v.Value) > dotenv.MaxFile/8 {
 				continue
 			}
-			// The next line must not change how this one is read.
+			// Parse the line with a second line after it. The second line must not change how the
+			// first is parsed.
 			back, _ := dotenv.Parse(line+"Z='#\"'\n", nil, nil)
 			if err != nil || len(back.Variables) != 2 || back.Variables[0].Value != v.Value {
 				t.Errorf("%+v became %+v: %v", v, back, err)

@@ -6,7 +6,7 @@ import (
 	"strings"
 )
 
-// add appends text of the file to the current value.
+// add appends literal text from the file to the value being parsed.
 func (p *parser) add(text string) {
 	p.value, p.literal = append(p.value, text...), append(p.literal, text...)
 }
@@ -37,8 +37,9 @@ func (p *parser) lookup(name string) (string, bool) {
 	return value, true
 }
 
-// expand appends s to the current value. It expands variables, and also escapes if s is in double
-// quotes. It returns the reason if a limit is exceeded.
+// expand appends s to the value being parsed, and expands the variables in it. If quoted is true, s
+// was in double quotes, and backslash escapes are processed too. It returns an error message if a
+// limit is exceeded, and "" otherwise.
 func (p *parser) expand(s string, quoted bool, depth int) (reason string) {
 	if depth > maxNesting {
 		return fmt.Sprintf("${…} is nested more than %d times", maxNesting)
@@ -76,9 +77,10 @@ func (p *parser) escape(s string) {
 	p.add(s)
 }
 
-// dollar appends the text for a '$' without a brace at the start of s, and returns the number of
-// bytes that it read. python-dotenv never expands $NAME, and the others always do. It is expanded
-// here only if the variable is set, so that a password such as pa$word stays whole.
+// dollar handles a '$' at the start of s that is not followed by '{'. It appends the resulting
+// text, and returns the number of bytes consumed. python-dotenv never expands $NAME, whereas Docker
+// Compose and bash always do. Hizo expands it only if the variable is set, so that a password such
+// as pa$word is preserved.
 func (p *parser) dollar(s string) int {
 	name := nameAtStart(s[1:])
 	if value, set := p.lookup(name); set && name != "" {
@@ -117,7 +119,8 @@ func (p *parser) braced(s string, quoted bool, depth int) (n int, reason string)
 	n = len(s) - len(rest) + end + 1
 	value, set := p.lookup(name)
 	operator, word := rest[0], rest[min(1, end):end]
-	// python-dotenv knows only ":-", with plain text as the default, and only for unset variables.
+	// Warn about forms that python-dotenv handles differently. It supports only the ":-" operator,
+	// only with plain text as the default, and it applies the default only to unset variables.
 	if operator != '}' &&
 		(!colon || operator != '-' || set && value == "" || strings.ContainsAny(word, "${'\"\\~\n")) {
 		p.warn(warnForm)

@@ -5,13 +5,14 @@ import (
 	"strings"
 )
 
-// Format returns the line that sets a variable. Parse reads the value back unchanged, and a shell
-// runs no part of it as a command. If portable is true, python-dotenv, Docker Compose and bash read
-// it back unchanged too. Some values have no such spelling, such as those that contain "${".
+// Format returns the .env line that sets a variable. Parse reads the value back unchanged, and a
+// shell that sources the line runs no part of it as a command. The `portable` result is true if
+// python-dotenv, Docker Compose and bash also read the value back unchanged. Some values cannot be
+// written portably, such as those that contain "${".
 //
-// Format returns an error if no line can hold the name or the value.
+// Format returns an error if the name or the value cannot be written in a .env file at all.
 func Format(name, value string) (line string, portable bool, err error) {
-	// The spellings are in the order of the number of programs that can read them.
+	// Collect the possible ways to quote the value, the most widely supported first.
 	var spellings []string
 	if !strings.Contains(value, "'") && !strings.HasSuffix(value, `\`) {
 		spellings = append(spellings, "'"+value+"'")
@@ -43,7 +44,8 @@ func Format(name, value string) (line string, portable bool, err error) {
 	return line, portable, nil
 }
 
-// isPortable reports whether all programs agree on an assignment.
+// isPortable reports whether python-dotenv, Docker Compose and bash all parse the assignment
+// name=spelling the same way.
 func isPortable(name, spelling string) bool {
 	f, err := Parse(name+"="+spelling, nil, nil)
 	return err == nil && len(f.Warnings) == 0

@@ -9,9 +9,9 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/cli"
 )
 
-// ShowRemainingGrants lists what a disabled user has created or changed, and what still grants
-// access or sends data away. The list is final, because the user can't add to it. It does nothing
-// for a workload, which cannot create grants.
+// ShowRemainingGrants lists the things that a disabled user created or changed and that still grant
+// access or send data out of the cluster. The list is complete, because a disabled user cannot add
+// to it. ShowRemainingGrants does nothing for a workload, which cannot create such grants.
 func ShowRemainingGrants(s *cli.Session, cl *client.Client, principal string) error {
 	if !strings.HasPrefix(principal, "user/") {
 		return nil

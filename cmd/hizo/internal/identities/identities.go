@@ -38,7 +38,7 @@ func Describe(s *cli.Session, cl *client.Client, principal string) error {
 	return s.Show(r, t)
 }
 
-// Scope returns where a role counts: VAULT, VAULT/PATH, or "" if the role is cluster-wide.
+// Scope returns where a role applies: VAULT, VAULT/PATH, or "" if the role is cluster-wide.
 func Scope(b *hizov1.RoleBinding) string {
 	return strings.TrimSuffix(b.GetVault()+"/"+b.GetPath(), "/")
 }

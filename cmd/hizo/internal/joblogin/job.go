@@ -15,15 +15,15 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
 )
 
-// byCertificate logs in with a client certificate or an X.509-SVID. The certificate is reloaded for
-// each login, so that it can be replaced during a run.
+// byCertificate logs in with a client certificate or a SPIFFE X.509-SVID. The certificate is
+// reloaded for each login, so that it can be replaced while the job runs.
 func (c *Job) byCertificate(
 	ctx context.Context, cfg *client.Config, load func(context.Context) (*tls.Certificate, error),
 ) error {
 	t, separate := c.tokens, *cfg
 	var loaded atomic.Pointer[tls.Certificate]
-	// first returns the certificate for the first login. It may expire while the agent waits
-	// through an outage.
+	// first returns the certificate for the first login. It reloads the certificate if the cached
+	// one has expired, which can happen while the agent waits for an outage to end.
 	first := func(ctx context.Context) (*tls.Certificate, error) {
 		if cert := loaded.Load(); cert != nil && (cert.Leaf == nil || !t.now().After(cert.Leaf.NotAfter)) {
 			return cert, nil
@@ -101,9 +101,9 @@ func (c *Job) byJWT(s *cli.Session, cfg client.Config) {
 	}
 }
 
-// reloginMargin is how early a job logs in again with its secret ID, measured back from the token's
-// maximum expiry. It is longer than the token refresh interval, so that at least one refresh
-// happens within the margin.
+// reloginMargin is how long before its token's maximum expiry a job logs in again with its secret
+// ID. The margin is longer than the token refresh interval, so that at least one refresh happens
+// within it.
 const reloginMargin = 2 * time.Hour
 
 var errCredentialExhausted = fmt.Errorf("%w: the credential of this job allows no further login", client.ErrNoToken)
@@ -167,8 +167,8 @@ func (t *workloadTokens) setExpiry(login *hizov1.LoginResponse) {
 	t.current.Store(&heldToken{t.token, t.expires})
 }
 
-// reportLogin passes the latest possible expiry of the login to t.report, as soon as that expiry is
-// known and only once. The caller must hold t.mu.
+// reportLogin calls t.report with the latest time until which the job can stay logged in. It does
+// so at most once, as soon as that time is known. The caller must hold t.mu.
 func (t *workloadTokens) reportLogin() {
 	if end := max(t.maxExpiry, t.credentialEnd); end != 0 && t.report != nil {
 		t.report(time.Unix(end, 0))
@@ -196,9 +196,9 @@ func (t *workloadTokens) keepAlive(ctx context.Context, note func(format string,
 	}
 }
 
-// KeepAlive renews the token in the background until ctx is done. It first prints how long the
-// token can be renewed. The returned channel is closed after that message, or when the cluster
-// fails to respond.
+// KeepAlive renews the token in the background until ctx is done. It first prints for how long the
+// token can be renewed. The returned channel is closed once that message is printed, or once the
+// cluster has failed to respond.
 func (c *Job) KeepAlive(ctx context.Context, s *cli.Session, note func(format string, args ...any)) <-chan struct{} {
 	reported := make(chan struct{})
 	t := c.tokens
@@ -231,7 +231,8 @@ type TokenState struct {
 }
 
 // ForceRefresh lets tests trigger a token refresh. It pretends that the token expires in one
-// minute. If atMaximum is true, it also pretends that the token cannot be renewed.
+// minute. If atMaximum is true, it also pretends that the token has reached its maximum lifetime
+// and cannot be renewed.
 func (c *Job) ForceRefresh(ctx context.Context, atMaximum bool) (TokenState, error) {
 	t := c.tokens
 	t.mu.Lock()

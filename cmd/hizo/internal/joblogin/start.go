@@ -15,8 +15,8 @@ import (
 )
 
 // Start is like Connect, but postpones the login. The first call to the returned Injector logs in
-// and fetches the secret values in a single RPC. If the job makes any other RPC, set keepToken, or
-// the login may return no token.
+// and fetches the secret values in a single RPC. By default, that RPC may return no token. Set
+// keepToken if the job needs a token for other RPCs.
 func (c *Job) Start(s *cli.Session, keepToken bool) (*client.Client, inject.Injector, error) {
 	cl, err := c.newClient(s)
 	switch {
@@ -57,7 +57,8 @@ func (s *starter) Inject(
 	out, jwt, err := s.start(ctx, req, "", opts)
 	if e, ok := errors.AsType[*client.Error](err); ok && e.Reason == hizov1.ReasonUnauthenticated && jwt != "" &&
 		t.now().Sub(began) > retryLogin {
-		// The JWT may have expired while the job was queued.
+		// The JWT may have expired while the job was waiting for a busy cluster. Retry if the
+		// platform has issued a newer one.
 		if again, newer, errAgain := s.start(ctx, req, jwt, opts); newer != "" {
 			out, err = again, errAgain
 		}
@@ -68,8 +69,9 @@ func (s *starter) Inject(
 	return out.GetInject(), err
 }
 
-// start calls Start, and also returns the JWT that it sent, if any. It does nothing if the job's JWT
-// is still the rejected one.
+// start calls the Start RPC. It also returns the JWT that it sent, if any. `rejected` is a JWT that
+// the cluster has already rejected. If the job's current JWT is still that one, start sends
+// nothing.
 func (s *starter) start(
 	ctx context.Context, req *hizov1.InjectRequest, rejected string, opts []grpc.CallOption,
 ) (_ *hizov1.StartResponse, jwt string, err error) {
@@ -82,9 +84,9 @@ func (s *starter) start(
 	return out, jwt, err
 }
 
-// NewSource returns the source from which a job fetches its secret values. The login is postponed
-// until the first Fetch, unless the job needs no stored secrets. See Start for the keepToken
-// argument.
+// NewSource returns the source from which a job fetches its secret values. If the job needs stored
+// secrets, the login is postponed until the first Fetch. Otherwise NewSource logs in immediately.
+// See Start for the keepToken argument.
 func (c *Job) NewSource(s *cli.Session, job values.Job, keepToken bool) (*values.Cluster, error) {
 	if !job.Injects() {
 		cl, err := c.Connect(s)

@@ -63,9 +63,9 @@ func (c *Job) loginFile(s *cli.Session) string {
 	return path
 }
 
-// checkNoCopy returns an error if a job could read the credential from the environment or arguments
-// of a running process. A typical cause is `echo "$TOKEN" | hizo ...` with TOKEN exported. Only the
-// first call, made before the job starts, runs the check.
+// checkNoCopy returns an error if a job could read the login credential from the environment or the
+// arguments of a running process. A typical cause is `echo "$TOKEN" | hizo ...` with TOKEN
+// exported. The check runs only on the first call, which happens before the job starts.
 func (w *Federated) checkNoCopy(credential string) error {
 	if !w.RejectCopies {
 		return nil

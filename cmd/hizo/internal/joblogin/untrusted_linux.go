@@ -10,8 +10,9 @@ import (
 )
 
 // readableBy returns the resolved path of a credential file if the given user might be able to read
-// the file, and "" otherwise. The user's groups are not known yet, so any group-readable file
-// counts as readable. The group permission bits also reflect access granted by ACLs.
+// the file, and "" otherwise. The user's groups are not known yet, so any group-readable file is
+// treated as readable. That also covers ACLs, because the group permission bits reflect the access
+// that they grant.
 func readableBy(uid int, path string) string {
 	if path == "-" {
 		path = "/proc/self/fd/0"

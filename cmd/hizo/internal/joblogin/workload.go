@@ -101,7 +101,8 @@ func (w *Federated) Login(
 	})
 }
 
-// checkedToken returns the JWT to log in with, if checkNoCopy accepts it.
+// checkedToken returns the JWT to log in with. It fails if checkNoCopy finds that a job could read
+// a copy of the JWT.
 func (w *Federated) checkedToken(ctx context.Context, s *cli.Session, cfg client.Config) (string, error) {
 	token, err := w.token(ctx, s, cfg)
 	if err == nil {
@@ -151,8 +152,9 @@ func fetchSVID(ctx context.Context) (*tls.Certificate, error) {
 	return cert, nil
 }
 
-// platformOutage returns an error for which client.IsOutage is true. It is for a platform that
-// cannot issue the job's identity just now, which says nothing about the job's access.
+// platformOutage returns an error for which client.IsOutage is true. Use it when the job's
+// platform, such as GitHub or SPIFFE, is temporarily unable to issue the job's identity. That does
+// not mean that the job has lost access.
 func platformOutage(format string, args ...any) error {
 	return &client.Error{Reason: client.ReasonUnreachable, Code: codes.Unavailable, Message: fmt.Sprintf(format, args...)}
 }
@@ -286,7 +288,7 @@ func githubToken(ctx context.Context, audience string) (string, error) {
 // workloadTokens is a token source that keeps a workload's token valid by logging in again or
 // renewing it.
 type workloadTokens struct {
-	// returns a StartRequest with only the login credential set
+	// credential returns a StartRequest in which only the login credential is set.
 	credential      func(ctx context.Context) (*hizov1.StartRequest, error)
 	login           func(ctx context.Context) (*hizov1.LoginResponse, error)
 	now             func() time.Time
@@ -320,7 +322,8 @@ const queueTimeout = 10 * time.Minute
 // retryLogin is the pause after a failed login while the old token is still valid.
 const retryLogin = 10 * time.Second
 
-// discard makes the next call to get log in again, unless a login is due within retryLogin anyway.
+// discard marks the current token as rejected, so that the next call to t.get logs in again. If a
+// login is already scheduled within retryLogin, the schedule stays unchanged.
 func (t *workloadTokens) discard() {
 	t.rejected.Store(true)
 	t.current.Store(nil)
@@ -359,8 +362,8 @@ func (t *workloadTokens) getRefreshed(ctx context.Context) (string, error) {
 			return t.token, nil
 		}
 		if t.token != "" && ctx.Err() == nil && !client.IsOutage(err) && !client.IsDenial(err) {
-			// The token has expired and the credential is unusable, so the job could never learn
-			// of a revocation.
+			// The token has expired and the job cannot log in again. Without a token, the job would
+			// never learn that its access was revoked, so report ErrNoToken.
 			err = fmt.Errorf("%w: %w", client.ErrNoToken, err)
 		}
 		return "", err
@@ -378,8 +381,9 @@ type Job struct {
 	Key           string `and:"cert" type:"path" placeholder:"FILE" help:"The certificate's private key (PEM)."`
 	KeepIdentity  bool   `help:"Keep the job's GitHub, GitLab, Kubernetes or SPIFFE identity in the command's environment. The command can then log in as this workload."`
 
-	// RetriesLogin is set by a caller that waits through outages. An outage then does not make
-	// Connect fail, and the next call logs in.
+	// RetriesLogin is set by a caller that keeps retrying during an outage of the cluster. Connect
+	// then succeeds even if the login fails because of an outage, and the next RPC tries the login
+	// again.
 	RetriesLogin bool `kong:"-"`
 
 	tokens *workloadTokens // token source, set when connecting; nil if the token file is used
@@ -402,7 +406,8 @@ func (c *Job) Connect(s *cli.Session) (*client.Client, error) {
 	return cl, err
 }
 
-// newClient creates the session's client. It sets c.tokens unless the job uses the token file.
+// newClient creates the session's client. If the job logs in by itself instead of using the token
+// file, newClient also sets c.tokens.
 func (c *Job) newClient(s *cli.Session) (*client.Client, error) {
 	s.QueueTimeout = queueTimeout
 	if c.LoginWorkload == "" && c.Cert == "" && !c.Given() && !c.FromEnvironment(s) {

@@ -83,7 +83,8 @@ func TestCallsDoNotWaitForThePlatform(t *testing.T) {
 	})
 }
 
-// A platform that is down is an outage, which the agent waits through.
+// If the platform that issues the job's identity is down, the error must be classified as an
+// outage, so that the agent keeps retrying.
 func TestPlatformThatIsDown(t *testing.T) {
 	t.Setenv("SPIFFE_ENDPOINT_SOCKET", "unix:///nonexistent/agent.sock")
 	t.Setenv("ACTIONS_ID_TOKEN_REQUEST_URL", "https://127.0.0.1:1")

@@ -60,8 +60,8 @@ func New(values ...[]byte) *Patterns {
 
 func (p *Patterns) add(pattern []byte) {
 	if len(pattern) > piece {
-		// Split the pattern into pieces of equal length. A very short last piece would also match
-		// ordinary text.
+		// Split the pattern into pieces of nearly equal length. Fixed-size pieces could leave a
+		// very short last piece, which would also match ordinary text.
 		n := (len(pattern) + piece - 1) / piece
 		for part := range slices.Chunk(pattern, (len(pattern)+n-1)/n) {
 			p.add(part)
@@ -167,8 +167,8 @@ func (m *Masker) Write(b []byte) (int, error) {
 	return len(b), m.flush()
 }
 
-// Close flushes the buffered bytes, without masking an incomplete match. It does not close the
-// underlying writer.
+// Close flushes the buffered bytes. Bytes that match only the beginning of a secret value are
+// written unmasked. Close does not close the underlying writer.
 func (m *Masker) Close() error {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -12,8 +12,8 @@ import (
 
 // Start requests a rotation of a secret. If `reset` is true, the cluster skips its check that the
 // current value still works. The `before` argument is the rotation status that the caller fetched
-// earlier, or nil. Start returns a [cli.RotationFailedError] if an earlier attempt is still in
-// progress.
+// earlier, or nil. Start returns a [cli.RotationFailedError] if an earlier rotation of the secret
+// is still in progress.
 func Start(
 	s *cli.Session, cl *client.Client, secret cli.SecretName, reset bool, before *hizov1.Rotation,
 ) (*hizov1.RunRotationResponse, error) {

@@ -18,13 +18,14 @@ import (
 	"github.com/hizo/hizo/api/name"
 )
 
-// foreign describes what another tool writes in place of values. The Python package has a copy of
-// the patterns that apply to .env files (api/python/src/hizo/_dotenv.py).
+// foreign describes ciphertext or a reference that another tool writes into a file in place of the
+// real values. The Python package has a copy of the patterns that apply to .env files
+// (api/python/src/hizo/_dotenv.py).
 type foreign struct {
 	what    string
 	pattern *regexp.Regexp
-	// command prints the file with its real values. FILE stands for the path. It is "" if the tool
-	// has no such command.
+	// command is a shell command that prints the file with its real values. In it, FILE stands for
+	// the file's path. command is "" if the tool has no such command.
 	command string
 }
 
@@ -32,7 +33,8 @@ const pulumiCommand = "pulumi config --show-secrets --json"
 
 // The patterns are compiled on first use, to keep the start of hizo fast.
 var (
-	// foreignFiles match the text of a file.
+	// foreignFiles returns the patterns that detect another tool's encryption in the text of a
+	// file.
 	foreignFiles = sync.OnceValue(func() []foreign {
 		re := regexp.MustCompile
 		return []foreign{
@@ -42,7 +44,8 @@ var (
 			{"GPG", re(`\A\s*-----BEGIN PGP MESSAGE`), "gpg -d FILE"},
 			{"OpenSSL", re(`\ASalted__`), "openssl enc -d -aes-256-cbc -pbkdf2 -in FILE"},
 			{"OpenSSL", re(`\AU2FsdGVkX1`), "openssl enc -d -a -aes-256-cbc -pbkdf2 -in FILE"},
-			// Without its key, the ciphertext of Pulumi Cloud looks like an icon file in base64.
+			// Pulumi Cloud's ciphertext looks like a base64-encoded icon file, so also require the
+			// "secure" key in front of it.
 			{"Pulumi", re(`(?m)^[^#=\n]*\bsecure"?:\s*["']?AAABA[\w+/]{22}`), pulumiCommand},
 			{"Rails", re(`\A[\w+/=]+--[\w+/]{16}--[\w+/]{22}==\s*\z`), "bin/rails encrypted:show FILE"},
 			{
@@ -51,7 +54,8 @@ var (
 			},
 		}
 	})
-	// foreignValues match one value.
+	// foreignValues returns the patterns that detect a single value that is another tool's
+	// ciphertext or reference.
 	foreignValues = sync.OnceValue(func() []foreign {
 		re := regexp.MustCompile
 		return []foreign{
@@ -71,7 +75,8 @@ var (
 			{"a vals reference", re(`ref\+[a-z0-9]+://`), "vals flatten -f FILE"},
 			{"an Azure Key Vault reference", re(`^@Microsoft\.KeyVault\(`), ""},
 			{"an AWS reference", re(`\{\{resolve:(secretsmanager|ssm|ssm-secure):`), ""},
-			// The ARN alone is a value. Amazon ECS appends :KEY:STAGE:VERSION to make a reference.
+			// A bare ARN can be a legitimate value. Match only the reference form of Amazon ECS,
+			// which appends :KEY:STAGE:VERSION.
 			{"an AWS reference", re(`^arn:aws[\w-]*:secretsmanager:[\w-]*:\d*:secret(:[^:]*){4}$`), ""},
 			{"a Databricks reference", re(`\{\{\s*secrets/[^/}]+/[^}]+\}\}`), ""},
 			{"a Google Secret Manager reference", re(`^(\$\{)?(sm|berglas)://`), ""},
@@ -79,7 +84,8 @@ var (
 			{"a Keeper or Proton Pass reference", re(`^(keeper|pass)://[^/]+/`), ""},
 		}
 	})
-	// placeholder matches text that a template engine would replace, but that can also be a value.
+	// placeholder matches text that looks like a template placeholder. Such text can also be a real
+	// value.
 	placeholder = sync.OnceValue(func() *regexp.Regexp {
 		return regexp.MustCompile(`\$\{.+\}|\{\{.+\}\}|<%=.+%>|^(<[\w-]+>|\[secret\])$`)
 	})
@@ -116,8 +122,9 @@ func (src Source) CheckFile(text []byte) error {
 	return nil
 }
 
-// checkEnvelope returns an error if a JSON document is a service's response that Hizo does not
-// unwrap. The error names the command that imports the values.
+// checkEnvelope returns an error if a JSON document is a raw API response of another secrets
+// service, in a format that Hizo cannot import. The error suggests a command that imports the
+// values.
 func (src Source) checkEnvelope(doc []byte) error {
 	if has(doc, "request_id", "lease_duration", "data") {
 		doc = member(doc, "data")
@@ -147,8 +154,8 @@ func (src Source) checkEnvelope(doc []byte) error {
 	return src.reject("the file is "+what+" (--from json stores it as it is)", command)
 }
 
-// sopsCommand returns the command that decrypts a SOPS file. SOPS takes the format from the file's
-// extension, so the command names the format if the extension does not.
+// sopsCommand returns the command that decrypts a SOPS file. SOPS infers the format from the file's
+// extension. If the extension does not indicate the format, the command specifies it explicitly.
 func (src Source) sopsCommand(text []byte) string {
 	format := "yaml"
 	var object map[string]json.RawMessage
@@ -181,9 +188,10 @@ func (src Source) CheckValue(field, value string) error {
 	return nil
 }
 
-// checkSecret checks all values of a secret, including the strings inside JSON values. It also
-// rejects Hizo's own references and encrypted variables, which are not resolved once they are
-// stored. It returns warnings about values that are probably not the intended ones.
+// checkSecret checks that no value of a secret is ciphertext or a reference, including the strings
+// inside JSON values. That applies to Hizo's own references and encrypted variables too, because
+// Hizo does not resolve them inside a stored secret. checkSecret also returns warnings about values
+// that are probably unintended.
 func (src Source) checkSecret(s Secret) (warnings []string, _ error) {
 	for _, field := range s.Names() {
 		var value any = string(s.Fields[field])
@@ -218,8 +226,8 @@ func (src Source) checkSecret(s Secret) (warnings []string, _ error) {
 	return slices.Compact(warnings), nil
 }
 
-// reject returns the error for a file that lacks the real values. The command prints them, or is
-// "".
+// reject returns the error for a file that does not contain the real values. `command` is a shell
+// command that prints the real values, or "" if there is none.
 func (src Source) reject(why, command string) error {
 	destination := shellWord(cmp.Or(src.Destination, "VAULT/PATH"))
 	if command == "" {
@@ -230,7 +238,8 @@ func (src Source) reject(why, command string) error {
 		strings.NewReplacer("KEY_FILE", "KEY_FILE", "FILE", src.word()).Replace(command), destination)
 }
 
-// word returns the file's path as a word of a command.
+// word returns the file's path, quoted for use in a shell command. It returns "FILE" if there is no
+// path.
 func (src Source) word() string {
 	if src.Path == "" || src.Path == "-" {
 		return "FILE"

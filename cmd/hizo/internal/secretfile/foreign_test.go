@@ -14,10 +14,11 @@ var (
 	update    = flag.Bool("update", false, "with -tools, rewrite testdata/encrypted")
 )
 
-// encrypted lists, by file name, how the real tools encrypt DB_PASSWORD=s3cret, and the command
-// that the error must name. testdata/encrypted has their output, from SOPS 3.13.1, age 1.3.1,
-// dotenvx 2.38.2, ansible-core 2.19.15, git-crypt 0.7, GnuPG 2.2, OpenSSL 3.0, ejson 1.5.4 and
-// kubeseal 0.27.1.
+// encrypted has one entry per test file. The `encrypt` field is the command with which a real tool
+// encrypts DB_PASSWORD=s3cret, and `command` is the decryption command that Hizo's error must
+// suggest. The files in testdata/encrypted were created with SOPS 3.13.1, age 1.3.1, dotenvx
+// 2.38.2, ansible-core 2.19.15, git-crypt 0.7, GnuPG 2.2, OpenSSL 3.0, ejson 1.5.4 and kubeseal
+// 0.27.1.
 var encrypted = map[string]struct{ encrypt, command string }{
 	"sops.env":  {"sops -e p.env >$F", "sops -d sops.env"},
 	"sops.yaml": {"sops -e p.yaml >$F", "sops -d sops.yaml"},
@@ -74,7 +75,8 @@ func rejected(t *testing.T, path string, text []byte, want string) {
 	}
 }
 
-// An encrypted file was once imported as values, like in jdx/mise#12331.
+// An encrypted file must be rejected. This is a regression test: the ciphertext used to be imported
+// as if it were the values, as in jdx/mise#12331.
 func TestEncryptedFilesAreRejected(t *testing.T) {
 	for file, c := range encrypted {
 		text, err := os.ReadFile("testdata/encrypted/" + file)
@@ -148,8 +150,9 @@ func TestValuesThatResembleReferencesAreAccepted(t *testing.T) {
 	}
 }
 
-// These responses follow the API references of AWS Systems Manager, Google Secret Manager, Azure
-// Key Vault and Vault. Their members describe a secret, and are not its fields.
+// These sample responses follow the API references of AWS Systems Manager, Google Secret Manager,
+// Azure Key Vault and Vault. They must be rejected, because their JSON members are metadata about a
+// secret, not the secret's fields.
 func TestEnvelopesAreRejected(t *testing.T) {
 	const vault, get = `{"request_id":"","lease_duration":0,"data":`, "`vault kv get -format=json"
 	for text, want := range map[string]string{
@@ -171,8 +174,9 @@ func TestEnvelopesAreRejected(t *testing.T) {
 	}
 }
 
-// The Serverless Framework, OmegaConf, Spring, Ansible, Helm and Rails fill in these placeholders,
-// according to their manuals. They can also be real values, and so can nested objects.
+// These placeholders come from the manuals of the Serverless Framework, OmegaConf, Spring, Ansible,
+// Helm and Rails. They cause only a warning, because the same text can be a real value. The same
+// goes for nested objects.
 func TestDoubtfulValuesCauseWarnings(t *testing.T) {
 	for text, want := range map[string]string{
 		"A: ${ssm:/canary}":           "A looks like a placeholder",
@@ -205,7 +209,8 @@ func TestRealTools(t *testing.T) {
 	}
 	dir := t.TempDir()
 	shell := func(file, script string) []byte {
-		// Without a terminal, the tools read their passwords from standard input.
+		// Use setsid to detach from the terminal. The tools then read their passwords from standard
+		// input.
 		cmd := exec.Command("setsid", "-w", "sh", "-ec", `export HOME=$PWD GNUPGHOME=$PWD EJSON_KEYDIR=$PWD F=$1
 			export SOPS_AGE_KEY_FILE=KEY_FILE ANSIBLE_VAULT_PASSWORD_FILE=password LC_ALL=C.UTF-8
 			export SOPS_AGE_RECIPIENTS=$(age-keygen -y KEY_FILE)

@@ -22,7 +22,8 @@ type manifest struct {
 	Spec             json.RawMessage
 }
 
-// scalarText is a JSON string, or the spelling of a number or boolean. null is the empty text.
+// scalarText decodes any JSON scalar as text. A number or a boolean keeps its literal spelling, and
+// null becomes "".
 type scalarText string
 
 func (t *scalarText) UnmarshalJSON(raw []byte) error {
@@ -35,8 +36,8 @@ func (t *scalarText) UnmarshalJSON(raw []byte) error {
 
 func isManifest(doc []byte) bool { return has(doc, "apiVersion", "kind") }
 
-// kubernetes parses Secret manifests. If there are several, each one's name becomes its path.
-// Objects that have nothing to do with secrets are skipped.
+// kubernetes parses Kubernetes Secret manifests. If there are several Secrets, each is stored under
+// its name as the path. Objects that are unrelated to secrets are skipped.
 func (f *File) kubernetes(docs []json.RawMessage, src Source) error {
 	var secrets []manifest
 	for i := 0; i < len(docs); i++ {
@@ -104,7 +105,8 @@ func (f *File) kubernetesSecret(path string, m manifest) error {
 	return err
 }
 
-// getSecret returns the command that prints the Secret that an operator makes from the object.
+// getSecret returns a command that prints the Kubernetes Secret that a Kubernetes operator
+// generates from m.
 func (m manifest) getSecret() string {
 	type named struct{ Name, SecretName scalarText }
 	var spec struct {

@@ -28,7 +28,8 @@ type File struct {
 }
 
 var (
-	// an assignment, after any number of comments, names without a value and [section] lines
+	// looksDotenv matches text that starts with an assignment. The assignment may be preceded by
+	// comments, names without a value, and [section] lines.
 	looksDotenv = regexp.MustCompile(
 		`^(\s*(#.*|(export\s+)?\w[\w.-]*\s*|\[[\w.-]+\]\s*)\n)*\s*(export\s+)?[^\s:#"'{\[=]+\s*=`)
 	looksJSON = regexp.MustCompile(`^\s*[{\[]`)
@@ -57,7 +58,8 @@ const (
 // Parse parses a secrets file. The result has at least one secret, and each secret has at least one
 // field. Parse rejects a file that holds ciphertext or references in place of values.
 func (src Source) Parse(text []byte) (*File, error) {
-	// Whatever Hizo has exported was stored on purpose, and can be imported again.
+	// Skip the checks for ciphertext if the file is Hizo's own export. Its values were stored on
+	// purpose, and must be importable again.
 	var object map[string]json.RawMessage
 	exported := json.Unmarshal(text, &object) == nil && len(object) == 1 && object["$secrets"] != nil
 	if err := src.CheckFile(text); err != nil && !exported {
@@ -90,8 +92,8 @@ func (src Source) Parse(text []byte) (*File, error) {
 	return f, nil
 }
 
-// ParseEdited parses the names and values that a user has written as "env" or "json". Unlike
-// Source.Parse, it accepts all values.
+// ParseEdited parses a secret that a user has edited, in the format "env" or "json". Unlike
+// Source.Parse, it also accepts values that look like ciphertext or references.
 func ParseEdited(text []byte, format string) (*File, error) {
 	return Source{Format: format}.parse(text, false)
 }

@@ -28,8 +28,8 @@ import (
 // Secret is the content of one secret version.
 type Secret struct {
 	Fields map[string][]byte
-	// sorted names of the fields that hold JSON other than a string; an empty field value means
-	// null
+	// JSON holds the sorted names of the fields whose values are non-string JSON, such as numbers
+	// or objects. In such a field, an empty value stands for null.
 	JSON []string
 }
 
@@ -70,7 +70,8 @@ func Marshal(secrets map[string]Secret) []byte {
 	for path, s := range secrets {
 		objects[path] = s.Object()
 	}
-	// Leave out "$secrets" unless Parse would take the object for the file of another tool.
+	// Write a single secret without the "$secrets" wrapper, provided that Parse reads the bare
+	// object as plain JSON. Parse might otherwise mistake it for another tool's export.
 	if one := objects[""]; len(objects) == 1 && one != nil {
 		if f, err := (Source{}).Parse(one); err == nil && f.Format == "json" {
 			return one
@@ -89,9 +90,9 @@ func marshal(v any) []byte {
 	return bytes.TrimSpace(b.Bytes())
 }
 
-// Dotenv returns the secret as a .env file, which loses the JSON types of the fields. It also
-// returns the fields that python-dotenv, Docker Compose or bash would not read back. It returns an
-// error if a field is binary.
+// Dotenv returns the secret as a .env file. The JSON types of the fields are lost. Dotenv also
+// returns the names of the fields that python-dotenv, Docker Compose or bash would parse
+// differently. It returns an error if a field is binary.
 func (s Secret) Dotenv() (text []byte, notPortable []string, _ error) {
 	for _, field := range s.Names() {
 		line, portable, err := dotenv.Format(field, string(s.Fields[field]))
@@ -105,8 +106,9 @@ func (s Secret) Dotenv() (text []byte, notPortable []string, _ error) {
 	return text, notPortable, nil
 }
 
-// NotLiteral returns the fields that Hizo would resolve or reject in a .env file, because their
-// text looks like a reference or ciphertext. No quoting prevents that.
+// NotLiteral returns the names of the fields whose values look like a reference or ciphertext. When
+// Hizo reads such a value from a .env file, it resolves or rejects the value instead of using it
+// literally. Quoting does not prevent that.
 func (s Secret) NotLiteral() []string {
 	return slices.DeleteFunc(s.Names(), func(field string) bool {
 		one := Secret{Fields: map[string][]byte{field: s.Fields[field]}}

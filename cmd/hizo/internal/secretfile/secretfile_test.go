@@ -7,8 +7,8 @@ import (
 	"testing"
 )
 
-// fromVault reads an export that Vault 2.0.1 wrote to testdata. The exports of the other tools are
-// modeled on their source code and manuals.
+// fromVault reads a file from testdata that was exported by a real Vault 2.0.1. The test inputs for
+// the other tools are handwritten, based on those tools' source code and manuals.
 func fromVault(t *testing.T, file string) string {
 	text, err := os.ReadFile("testdata/vault-" + file)
 	if err != nil {
@@ -79,9 +79,10 @@ func TestFormats(t *testing.T) {
 	}
 }
 
-// Kubernetes 1.34 decodes data as base64, and lets stringData override it ("Secrets" in its
-// documentation). kubectl prints several objects as a List, the API server as a SecretList whose
-// items have no kind, and Helm as documents with comments.
+// Kubernetes 1.34 decodes a Secret's `data` as base64, and `stringData` overrides it ("Secrets" in
+// its documentation). Several Secrets can come in three forms: kubectl prints a List, the API
+// server returns a SecretList whose items have no kind, and Helm prints separate documents with
+// comments.
 func TestKubernetesSecrets(t *testing.T) {
 	const head = "apiVersion: v1\nkind: Secret\nmetadata:\n  creationTimestamp: null\n  name: db\n"
 	const a, b = `"metadata":{"name":"a"},"data":{"A":"eA=="}}`, `"metadata":{"name":"b"},"stringData":{"B":"y"}}`

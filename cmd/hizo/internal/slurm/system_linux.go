@@ -37,8 +37,9 @@ func onlyRootReplaces(path string) error {
 	return belongsToRoot(parent, fs.ModeSticky)
 }
 
-// belongsToRoot checks that root owns a file and that no other user can write to it. Write access
-// for other users is tolerated if the file's mode includes allowedBit, such as the sticky bit.
+// belongsToRoot checks that root owns a file and that no other user can write to it. As an
+// exception, other users may have write access if the file's mode includes allowedBit, such as the
+// sticky bit.
 func belongsToRoot(path string, allowedBit fs.FileMode) error {
 	st, err := os.Lstat(path)
 	switch {
@@ -53,8 +54,8 @@ func belongsToRoot(path string, allowedBit fs.FileMode) error {
 }
 
 // grantRead lets one user read a root-owned file by setting a POSIX ACL (see acl(5) and
-// linux/posix_acl_xattr.h). It uses chown only on file systems without ACLs, because an owner could
-// also write to the file and fill up /run.
+// linux/posix_acl_xattr.h). On a file system without ACLs, it falls back to chown. An ACL is
+// preferable, because a user who owns the file could also write to it and fill up /run.
 func grantRead(path string, uid uint32) error {
 	const version, owner, user, group, mask, others, readable = 2, 0x01, 0x02, 0x04, 0x10, 0x20, 4
 	acl, err := binary.Append([]byte{version, 0, 0, 0}, binary.LittleEndian, []struct {

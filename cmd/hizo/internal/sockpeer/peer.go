@@ -3,9 +3,9 @@ package sockpeer
 
 import "net"
 
-// KnowsLoopback reports whether [UID] works for loopback TCP connections. UID needs Linux's
-// sock_diag(7), which some sandboxes lack. If the probe is inconclusive, KnowsLoopback returns
-// true, so that callers still check the peer's user ID.
+// KnowsLoopback reports whether [UID] works for loopback TCP connections, by trying it on a test
+// connection. UID needs Linux's sock_diag(7), which some sandboxes lack. If the test is
+// inconclusive, KnowsLoopback returns true, so that callers still check the peer's user ID.
 func KnowsLoopback() bool {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {

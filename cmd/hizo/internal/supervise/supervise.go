@@ -37,7 +37,8 @@ type Job interface {
 	Command(*values.Set) (child.Command, error)
 	// Check returns an error if Command would fail with the given values. It changes no secret file.
 	Check(*values.Set) error
-	// Update replaces the files whose values have changed. If the Set has Denied, it removes them.
+	// Update replaces the secret files whose values have changed. If Set.Denied is not nil, it
+	// removes the files instead.
 	Update(*values.Set) error
 	// Live reports whether a variable's value is delivered in a file, and so can change while the
 	// command runs.
@@ -122,7 +123,9 @@ func Run(ctx context.Context, cfg Config) (child.Status, error) {
 			s.afterReload(err)
 		case status := <-s.stopped:
 			s.stopped = nil
-			// SIGHUP ends the run only if it has ended the command, because many commands reload on it.
+			// Do not restart the command if the user asked it to terminate. A SIGHUP counts as such
+			// a request only if it actually killed the command, because many commands treat SIGHUP
+			// as a request to reload.
 			if s.ending || status.Signal == syscall.SIGHUP && s.Stop != syscall.SIGHUP {
 				return status, nil
 			}
@@ -155,8 +158,9 @@ func (s *supervision) start(set *values.Set) error {
 	return nil
 }
 
-// startAgain starts the command after it was stopped. If values have arrived meanwhile with which it
-// cannot start, it gets the values that caused the restart.
+// startAgain starts the command after it was stopped for a restart. It normally uses the newest
+// values. If those arrived during the restart and the command cannot start with them, it uses the
+// values that triggered the restart.
 func (s *supervision) startAgain() error {
 	newest, set := s.pending, s.pending
 	if s.checked != nil && s.checked != newest && s.Job.Check(newest) != nil {
@@ -181,7 +185,8 @@ func (s *supervision) recordUse(set *values.Set) {
 	}
 }
 
-// changed schedules the reaction to new values.
+// changed is called when new values arrive. It schedules the configured reaction, such as a
+// restart.
 func (s *supervision) changed(set *values.Set) {
 	if set.Denied != nil || s.denied != nil || s.unwritten != nil { // remove or restore the files without a delay
 		s.updateFiles(set)
@@ -289,9 +294,10 @@ func (s *supervision) restart() {
 	go func(c *child.Child, out chan<- child.Status) { out <- c.Stop(s.Stop, s.Grace) }(s.child, s.stopped)
 }
 
-// merged returns the digests of the values that the running command uses after an update. A
-// variable takes its digest from the `set` argument if the `live` function returns true for the
-// variable, or if the digest is unchanged. Other variables keep their old digests.
+// merged returns the digests of the values that the running command uses after an update to `set`.
+// A variable gets its new digest from `set` if `live` returns true for the variable, or if its
+// value is unchanged. All other variables keep their old digests, because the command still has
+// their old values.
 func (s *supervision) merged(set *values.Set, live func(string) bool) *values.Set {
 	out := &values.Set{}
 	for _, v := range set.Values {

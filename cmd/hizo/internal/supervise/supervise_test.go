@@ -251,7 +251,8 @@ func TestKillsWhatDoesNotEnd(t *testing.T) {
 	x.exits(3)
 }
 
-// A denial during a restart ends the supervision, instead of starting a command with the values.
+// If the cluster denies access during a restart, Run returns instead of starting the command again
+// with the denied values.
 func TestDenialDuringRestart(t *testing.T) {
 	x := start(t, "twice", supervise.Config{OnChange: supervise.Reaction{Kind: supervise.Restart}})
 	x.line("run one uno")
@@ -288,8 +289,8 @@ func TestExitEndsSupervision(t *testing.T) {
 	x.exits(4)
 }
 
-// After the signal, new file contents count as in use. An environment variable of the running
-// command keeps its old value, so its old version stays in use.
+// Once the command has been signaled, the new version in a secret file is reported as in use. An
+// environment variable of the running command cannot change, so its old version stays in use.
 func TestSignal(t *testing.T) {
 	x := start(t, "plain", supervise.Config{OnChange: supervise.Reaction{Kind: supervise.Signal, Signal: unix.SIGHUP}})
 	x.line("run one uno")
@@ -339,7 +340,8 @@ func TestExec(t *testing.T) {
 	for x.noted("reload command failed") == 0 {
 		time.Sleep(time.Millisecond)
 	}
-	// same values: the failed reload is not repeated, and the version does not count as in use
+	// Send the same values again. The failed reload is not repeated, and the new version is not
+	// reported as in use.
 	x.news <- set(4, "bad", "due")
 	x.news <- set(5, "five", "due")
 	x.line("reload five due")
@@ -384,7 +386,8 @@ func TestFailedWriteIsRetried(t *testing.T) {
 	x.uses("db@1 file@1", "db@2 file@2")
 }
 
-// The running command is not stopped while the next one could not be started.
+// A restart is postponed, and the command keeps running, as long as the new command could not be
+// started.
 func TestRestartWaitsUntilItCanSucceed(t *testing.T) {
 	x := start(t, "plain", supervise.Config{OnChange: supervise.Reaction{Kind: supervise.Restart}})
 	x.line("run one uno")

@@ -87,8 +87,9 @@ func (c *Cluster) Fetch(ctx context.Context) (*Set, error) {
 	return set, err
 }
 
-// withRelogin makes a call, and repeats it once if the cluster rejects the token, because a new
-// login may replace the token. An outage during the second attempt does not hide the rejection.
+// withRelogin runs `call`. If the cluster rejects the token, it discards the token and runs `call`
+// once more, which may log in again. If that second call fails because of an outage, withRelogin
+// still reports the original rejection.
 func withRelogin(cluster *client.Client, call func() error) error {
 	rejection := call()
 	if !cluster.DiscardToken(rejection) {
@@ -195,7 +196,7 @@ func (c *Cluster) addWants(ctx context.Context, set *Set, got *inject.Values, at
 	return nil
 }
 
-// missing returns the given variable names, except those that the job sets itself.
+// missing returns the names in `names` that the job does not set itself.
 func (c *Cluster) missing(names []string) []string {
 	return slices.DeleteFunc(slices.Clone(names), c.wanted)
 }

@@ -27,8 +27,8 @@ var (
 )
 
 // Identity returns the value of an environment variable that provides a platform login credential.
-// It panics if the variable is not in the `platform` list. That list keeps child commands from
-// inheriting credentials (see WithoutCredentials).
+// It panics if the variable is not in the `platform` list. WithoutCredentials removes the variables
+// in that list, so the panic ensures that child commands never inherit a credential that hizo uses.
 func Identity(variable string) string {
 	if !slices.Contains(platform, variable) {
 		panic(fmt.Sprintf("values: %s is not in the list of variables that commands do not inherit", variable))

@@ -15,10 +15,10 @@ import (
 	"github.com/hizo/hizo/crypto/secret"
 )
 
-// Leases holds the leases (temporary credentials) of this run. Each lease role has one current
-// lease, which is renewed in the background. If that lease is lost or nears its maximum TTL, the
-// next Fetch replaces it. Replaced leases are not revoked until Close, because the command may
-// still be using them.
+// Leases holds the leases (temporary credentials) of one `hizo run` command or agent. Each lease
+// role has one current lease, which is renewed in the background. If that lease is lost or nears
+// its maximum TTL, the next Fetch replaces it. Replaced leases are not revoked until Close, because
+// the command may still be using them.
 type Leases struct {
 	cluster   *client.Client
 	service   hizov1.LeaseServiceClient
@@ -94,8 +94,9 @@ func (l *Leases) Holds(role name.LeaseRole, set *leases.Set) bool {
 	return l.held[role] == set
 }
 
-// ValidUntil returns the time up to which a lease is renewed, even after it has been replaced. For
-// a lease that could not be renewed, it returns the current time.
+// ValidUntil returns the time until which a lease will keep being renewed. Renewal continues even
+// after the lease has been replaced. If the lease can no longer be renewed, ValidUntil returns the
+// current time.
 func (l *Leases) ValidUntil(set *leases.Set) time.Time {
 	l.mu.Lock()
 	defer l.mu.Unlock()

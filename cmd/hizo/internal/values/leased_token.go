@@ -9,9 +9,9 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// holder is the lease service client for a single lease. It keeps using the token that obtained the
-// lease. The cluster accepts that token for the lease even after the token has expired, so renewals
-// work without a new login. A holder is not safe for concurrent use.
+// holder is the lease service client for a single lease. It keeps using the login token that
+// obtained the lease. The cluster accepts that token for this lease even after the token has
+// expired, so renewals work without a new login. A holder is not safe for concurrent use.
 type holder struct {
 	hizov1.LeaseServiceClient
 	cluster *client.Client

@@ -12,14 +12,14 @@ import (
 
 // BypassProxy returns a job's environment with the job's local listeners added to no_proxy and
 // NO_PROXY. Otherwise curl, requests and httpx would send their requests for these listeners,
-// including the pass, to the forward proxy in HTTP_PROXY.
+// including the listener's password, to the forward proxy in HTTP_PROXY.
 //
 // Each listener is IP:PORT; other strings, such as socket paths, are ignored. 127.0.0.1 is added if
-// set has an address of the credential proxy.
+// any value in set is an address of the credential proxy.
 //
-// Existing entries stay. Clients disagree on which of the two variables takes precedence, so one
-// that is missing or empty starts as a copy of the other. The value "*" is kept as it is, because
-// curl and Python treat it as a wildcard only if it stands alone.
+// Existing entries are kept. Clients disagree on which of the two variables takes precedence, so if
+// one is missing or empty, it is first copied from the other. The value "*" is left unchanged,
+// because curl and Python treat it as a wildcard only if it stands alone.
 func BypassProxy(env []string, set *Set, listeners ...string) []string {
 	var hosts []string
 	if slices.ContainsFunc(set.WithParts(), func(v Value) bool { return v.Brokered }) {
@@ -31,7 +31,8 @@ func BypassProxy(env []string, set *Set, listeners ...string) []string {
 		}
 	}
 	// On macOS and Windows, Python ignores the system's proxy settings as soon as any variable
-	// named *_proxy is set (urllib.request.getproxies). So do not set the first one.
+	// named *_proxy is set (urllib.request.getproxies). So on those systems, set no_proxy only if
+	// such a variable is already set.
 	if len(hosts) == 0 || runtime.GOOS != "linux" && !slices.ContainsFunc(env, func(entry string) bool {
 		name, value, _ := strings.Cut(entry, "=")
 		return value != "" && strings.HasSuffix(strings.ToLower(name), "_proxy")
@@ -65,9 +66,9 @@ func BypassProxy(env []string, set *Set, listeners ...string) []string {
 	return env
 }
 
-// WarnOfProxies warns about settings with which a client sends its HTTP requests for the job's
-// local listeners to a forward proxy, in spite of BypassProxy. getenv reads the job's variables
-// that are not in set.
+// WarnOfProxies warns about proxy settings that BypassProxy cannot override. With those settings,
+// some clients would still send their HTTP requests for the job's local listeners to a forward
+// proxy. getenv reads those variables of the job that are not in set.
 func WarnOfProxies(getenv func(string) string, set *Set, note func(format string, args ...any), listeners ...string) {
 	if !slices.ContainsFunc(set.WithParts(), func(v Value) bool {
 		return v.Brokered && !bytes.Contains(v.Bytes.Reveal(), []byte("postgresql"))
@@ -93,7 +94,8 @@ func WarnOfProxies(getenv func(string) string, set *Set, note func(format string
 }
 
 // BypassProxyScript returns POSIX shell commands that do what BypassProxy does, for one IP address.
-// No line is a plain assignment, so systemd's EnvironmentFile= skips them all.
+// None of the lines is a plain assignment, so systemd ignores them if the script is used as an
+// EnvironmentFile=.
 func BypassProxyScript(host string) string {
 	script := `if :; then export no_proxy="${no_proxy:-${NO_PROXY:-}}" NO_PROXY="${NO_PROXY:-${no_proxy:-}}"; fi` + "\n"
 	for _, name := range []string{"no_proxy", "NO_PROXY"} {

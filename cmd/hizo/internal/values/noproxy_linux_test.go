@@ -7,9 +7,9 @@ import (
 	"testing"
 )
 
-// With HTTP_PROXY set, curl, requests and httpx send even a request for 127.0.0.1 to the proxy,
-// unless no_proxy or NO_PROXY lists that address (Infisical/agent-vault#315). The function and the
-// shell script must agree.
+// With HTTP_PROXY set, curl, requests and httpx send even a request for 127.0.0.1 to the proxy. To
+// prevent that, no_proxy or NO_PROXY must list the address (Infisical/agent-vault#315). BypassProxy
+// and BypassProxyScript must produce the same settings.
 func TestBypassProxy(t *testing.T) {
 	brokered := &Set{Values: []Value{{Brokered: true}}}
 	for given, want := range map[string]string{

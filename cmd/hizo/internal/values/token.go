@@ -11,9 +11,10 @@ import (
 // minRenewalInterval is the shortest pause between two renewals of a token.
 const minRenewalInterval = 10 * time.Second
 
-// KeepToken first looks up and prints the token's maximum expiry, and closes the `reported` channel
-// even if the lookup fails. It then renews the token whenever half of the remaining lifetime has
-// passed. It returns when ctx is done or the token can no longer be renewed.
+// KeepToken renews the token whenever half of its remaining lifetime has passed. It returns when
+// ctx is done or the token can no longer be renewed. At the start, it looks up and prints the
+// token's maximum expiry. It closes the `reported` channel after that lookup, even if the lookup
+// fails.
 func KeepToken(
 	ctx context.Context, auth hizov1.AuthServiceClient, note func(format string, args ...any), reported chan<- struct{},
 ) {

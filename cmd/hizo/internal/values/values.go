@@ -24,7 +24,8 @@ type Value struct {
 	Version uint32
 	// Pinned is true if the reference names a version, so that the value never changes.
 	Pinned bool
-	// Leased is true if the value was issued for this run and is valid only during it.
+	// Leased is true if the value was issued for this process, and is valid only while the process
+	// runs.
 	Leased bool
 	// Brokered is true if the value is the address of the local credential proxy, which is not
 	// secret.
@@ -41,8 +42,9 @@ type Set struct {
 	// Offline is how long the values may be used without contacting the cluster again. Zero forbids
 	// offline use.
 	Offline time.Duration
-	// Denied is set if the cluster has denied the job its values. The set is then empty, and its
-	// receiver must stop serving the earlier values and discard its copies of them.
+	// Denied is the error with which the cluster denied the job access to its values, or nil. If it
+	// is set, Values is empty. The receiver must then stop serving the earlier values and discard
+	// its copies of them.
 	Denied error
 }
 
@@ -93,8 +95,9 @@ func (s *Set) Changed(old *Set) []string {
 	return slices.Sorted(maps.Keys(names))
 }
 
-// Digests returns a copy of s in which each value is replaced by its SHA-256. Code that only needs
-// Changed and Versions keeps this copy, so that it holds no value that could be revoked.
+// Digests returns a copy of s in which each value is replaced by its SHA-256. Code that only calls
+// Changed and Versions should keep this copy instead of s, so that it holds no secret values after
+// access is revoked.
 func (s *Set) Digests() *Set {
 	out := &Set{}
 	for _, v := range s.Values {
@@ -136,8 +139,8 @@ type Source interface {
 	Await(context.Context) error
 	// Uses tells the cluster which version of each secret is in use.
 	Uses(context.Context, map[string]uint32) error
-	// Outdated reports whether a secret was rotated or updated between Fetch and the first call of
-	// Uses. The fetched value may then already be invalid.
+	// Outdated reports whether a secret was rotated or updated after Fetch, but before the first
+	// call to the Uses method. The fetched value may then already be invalid.
 	Outdated() bool
 	// Close revokes this job's leases and tells the cluster that the job no longer uses its
 	// secrets.
@@ -154,12 +157,13 @@ const (
 	retryMax   = time.Minute
 )
 
-// confirmTimeout is how long the values stay in use after a watch was denied, while a fetch checks
-// whether the values are denied too.
+// confirmTimeout applies after the cluster has denied a watch. A fetch then checks whether the job
+// may still read its values, and the values stay in use for at most this long while it runs.
 const confirmTimeout = 5 * time.Second
 
-// IsDenial reports whether an error of a Source means that the job must give up its values. That
-// is so for the errors of client.IsDenial, and if the job no longer matches its pipeline.
+// IsDenial reports whether an error from a Source means that the job must stop using its values.
+// That is the case if client.IsDenial is true, or if the job lacks variables that its pipeline
+// requires (MissingError).
 func IsDenial(err error) bool {
 	_, missing := errors.AsType[*MissingError](err)
 	return missing || errors.Is(err, errWithdrawn) || client.IsDenial(err)
@@ -170,8 +174,8 @@ func IsDenial(err error) bool {
 // happens immediately. Failed fetches are retried, and each distinct error is passed to the `note`
 // function once.
 //
-// After a denial (see IsDenial), Follow sends a Set with Denied. After any other error it sends
-// nothing, so the last Set stays in effect.
+// After a denial (see IsDenial), Follow sends a Set whose Denied field holds the error. After any
+// other error it sends nothing, so the last Set stays in effect.
 func Follow(ctx context.Context, src Source, due bool, note func(format string, args ...any)) <-chan *Set {
 	f := &follower{src: src, note: note, news: make(chan *Set, 1)}
 	go f.run(ctx, due)
@@ -195,8 +199,8 @@ func (f *follower) run(ctx context.Context, due bool) {
 		if !due {
 			err = f.src.Await(ctx)
 		}
-		// A denied watch does not prove that the values are denied. For example, the pipeline may no
-		// longer use the watched secret. The fetch decides.
+		// Fetch the values even if the watch was denied. The job may still be allowed to read them,
+		// for example if its pipeline just no longer uses the watched secret.
 		if err == nil || IsDenial(err) {
 			wasDenied := f.denied
 			fetchErr := f.fetch(ctx, err)
@@ -229,8 +233,9 @@ func (f *follower) run(ctx context.Context, due bool) {
 	}
 }
 
-// fetch fetches the values and sends the result. If watchDenial is not nil, the values count as
-// denied unless the fetch succeeds within confirmTimeout.
+// fetch fetches the values and sends the result on f.news. watchDenial is the error of a watch that
+// the cluster denied, or nil. After such a denial, the fetch must succeed within confirmTimeout, or
+// the values are treated as denied too.
 func (f *follower) fetch(ctx context.Context, watchDenial error) error {
 	var set *Set
 	var err error
@@ -268,7 +273,8 @@ func (f *follower) deny(why error) {
 	f.report("hizo: the values were denied (%v): they are no longer served, and their files are removed; retrying", why)
 }
 
-// report passes an error to note, unless it is the same as the last one.
+// report passes err to f.note. It skips an error whose text is the same as that of the previous
+// one.
 func (f *follower) report(format string, err error) {
 	if text := err.Error(); text != f.reported {
 		f.note(format, err)

@@ -142,7 +142,8 @@ func TestFollow(t *testing.T) {
 	})
 }
 
-// After a denied watch, the values stay in use only if a fetch succeeds in time.
+// After the cluster has denied a watch, the values stay in use only if a new fetch succeeds within
+// confirmTimeout.
 func TestFollowAfterDeniedWatch(t *testing.T) {
 	denial := &client.Error{Reason: hizov1.ReasonPermissionDenied, Message: "denied"}
 	for name, tt := range map[string]struct {

@@ -101,7 +101,7 @@ func WarnOfReferences(argv, inherited []string, set *Set, advice string, note fu
 	}
 }
 
-// Job lists the values that one run requests from the cluster.
+// Job lists the values that one `hizo run` command or agent requests from the cluster.
 type Job struct {
 	Execution string // name of the run in the audit log
 	Wants     []Want
@@ -111,7 +111,7 @@ type Job struct {
 	ConsumerID string `json:"-"` // ID under which the run reports the versions that it uses; random if empty
 }
 
-// Empty reports whether the run gets no values.
+// Empty reports whether the job requests no values.
 func (j Job) Empty() bool { return len(j.Wants) == 0 && !j.Pipeline }
 
 // Injects reports whether the job requests any secrets, encrypted variables or pipeline variables.

@@ -15,8 +15,9 @@ import (
 // watchSecrets is the maximum number of secrets in one watch.
 const watchSecrets = 64
 
-// refetchEvery is the longest time between two fetches. It bounds how long values outlive a loss of
-// access that no watch reports, such as the expiry of an encrypted variable.
+// refetchEvery is the longest time between two fetches. Watches do not report every loss of access,
+// for example the expiry of an encrypted variable. This interval limits how long the values stay in
+// use in such a case.
 const refetchEvery = time.Hour
 
 // stream merges the events of several watches: the watches on the secrets and the watch on the
@@ -50,7 +51,8 @@ func (c *Cluster) Await(ctx context.Context) error {
 		if c.stream == nil {
 			c.stream = c.open(secrets)
 		}
-		// Each fetch also restarts the time for which the values may be used offline.
+		// If offline use is allowed, refetch after half of the offline period, because each fetch
+		// restarts that period.
 		changes, refetch = c.stream.changes, time.After(min(refetchEvery, cmp.Or(c.offline/2, refetchEvery)))
 	}
 	var ended <-chan struct{}
@@ -68,8 +70,9 @@ func (c *Cluster) Await(ctx context.Context) error {
 		case t := <-changes:
 			switch {
 			case client.IsReason(t.err, hizov1.ReasonDiskFull):
-				// With full disks no watch can be opened, but versions can still be destroyed. Only
-				// a fetch finds that out.
+				// While the cluster's disks are full, no watch can be opened, but secret versions
+				// can still be destroyed. Return nil so that the caller fetches the values, which
+				// is the only way to detect that.
 				c.stopWatching()
 				return nil
 			case t.err != nil:
@@ -129,7 +132,8 @@ func (c *Cluster) affectsValues(t watchEvent) bool {
 			return true // a pipeline has no version to compare, so assume that it changed since Fetch
 		}
 		for _, secret := range t.secrets {
-			// A position has only the current version, so a pinned one may be gone.
+			// The event lists only the current version of each secret. It does not show whether a
+			// pinned version still exists, so treat a pinned secret as possibly changed.
 			if t.Current[secret] != c.have[secret] || c.pinned[secret] {
 				return true
 			}
@@ -172,8 +176,8 @@ func (c *Cluster) Uses(ctx context.Context, versions map[string]uint32) error {
 func (c *Cluster) Outdated() bool { return c.consumer != nil && c.consumer.Outdated() }
 
 // Hold tells the cluster that this process uses the fetched values, so that rotations wait for the
-// process. It returns the `set` argument, or newly fetched values if a secret has changed since
-// Fetch.
+// process. It normally returns `set` unchanged. If a secret has changed since Fetch, it fetches and
+// returns the new values instead.
 func (c *Cluster) Hold(ctx context.Context, set *Set) (*Set, error) {
 	if err := c.Uses(ctx, set.Versions()); err != nil || !c.Outdated() {
 		return set, err

@@ -96,7 +96,8 @@ func TestLargestPipelineIsFetchedHeldAndWatched(t *testing.T) {
 	must(nil, src.Close(ctx))
 }
 
-// After the cluster has rejected the token, no failure of the token source hides that.
+// If the cluster rejects the token and obtaining a new token then fails, the rejection must still
+// be reported.
 func TestRejectionOutlivesAFailingTokenSource(t *testing.T) {
 	c := apitest.StartAny(t, apitest.Options{})
 	for i, failure := range []error{errors.New("no JWT"), &client.Error{Reason: hizov1.ReasonRateLimited}} {
@@ -129,7 +130,8 @@ func TestRejectionOutlivesAFailingTokenSource(t *testing.T) {
 	}
 }
 
-// fullDisks is a node that commits nothing for one principal, once that is set.
+// fullDisks wraps a node to simulate full disks for one principal. Once the `principal` field is
+// set, the node commits nothing for that principal.
 type fullDisks struct {
 	api.Node
 	principal *atomic.Value
@@ -149,7 +151,8 @@ func (n fullDisks) ForwardRecord(ctx context.Context, cmd fsm.Command) (fsm.Resu
 	return n.Node.ForwardRecord(ctx, cmd)
 }
 
-// With full disks no watch can be opened or reopened. A job still learns that its value is gone.
+// While the cluster's disks are full, no watch can be opened or reopened. A job must still learn
+// that its secret version was destroyed.
 func TestDestroyedWhileNoWatchOpens(t *testing.T) {
 	var rejected atomic.Value
 	opts := apitest.Options{Wrap: func(_ string, n api.Node) api.Node { return fullDisks{n, &rejected} }}

@@ -15,7 +15,8 @@ import (
 )
 
 func (f *finder) dotenv() error {
-	// Nothing is expanded, because only ciphertext that is written in a line can be replaced there.
+	// Do not expand variables. Ciphertext can be replaced only on the line where it literally
+	// appears.
 	file, err := dotenv.Parse(f.text, nil, func(dotenv.Variable) (string, error) { return "", nil })
 	if err != nil {
 		if e, ok := errors.AsType[*dotenv.Error](err); ok {
@@ -55,9 +56,9 @@ func (f *finder) lineAt(offset int) int {
 	return 1 + strings.Count(f.text[:min(offset, len(f.text))], "\n")
 }
 
-// jsonValue reads one JSON value. If the value is a string, it returns an entry that the caller
-// must add to the results. Only the caller can see the enclosing object, which may hold the
-// variable's name.
+// jsonValue reads one JSON value. If the value is a string, it returns an entry instead of adding
+// it to the results. The caller must add it, because the variable's name may be in the enclosing
+// object, which only the caller sees.
 func (f *finder) jsonValue(d *json.Decoder, key string) (*entry, error) {
 	before := int(d.InputOffset())
 	token, err := d.Token()
@@ -100,9 +101,8 @@ func (f *finder) jsonValue(d *json.Decoder, key string) (*entry, error) {
 
 // ParseYAML parses all documents of a YAML file. Its errors can quote the file.
 //
-// The library (version 1.19) stops without an error at a document that is empty or has only
-// comments, which is common in the output of Helm. ParseYAML therefore removes such documents
-// first.
+// The YAML library (version 1.19) silently stops parsing at a document that is empty or has only
+// comments. Such documents are common in the output of Helm, so ParseYAML removes them first.
 func ParseYAML(text string) (*ast.File, error) {
 	var tokens token.Tokens
 	for _, t := range lexer.Tokenize(text) {

@@ -11,7 +11,8 @@ import (
 
 // This file predicts how Hizo will serve the requests of Vault's clients after an import.
 
-// Change is something that the clients of a namespace, a mount or a secret must do differently.
+// Change describes an adjustment that HashiCorp Vault clients must make after the import into Hizo.
+// What names the affected namespace, mount or secret, and How says what to do.
 type Change struct{ What, How string }
 
 // Changes is a list of changes without duplicates. The zero value is an empty list.
@@ -20,7 +21,7 @@ type Changes struct {
 	seen map[Change]bool
 }
 
-// Add adds a change, unless the list has it.
+// Add adds a change to the list if it is not already there.
 func (c *Changes) Add(what, how string) {
 	if c.seen == nil {
 		c.seen = map[Change]bool{}
@@ -30,8 +31,8 @@ func (c *Changes) Add(what, how string) {
 	}
 }
 
-// AddSecret adds the changes for a secret that is copied to `to`, where it gets the given version
-// number.
+// AddSecret adds the adjustments that Vault clients need for the secret s. `to` is the secret's
+// name in Hizo, and `version` is the version number that it gets there.
 func (c *Changes) AddSecret(s Secret, to name.Resource, version uint32) {
 	if s.Version == 0 {
 		c.Add(s.Mount, "KV version 1 serves only reads and lists: write with version 2; "+
@@ -50,7 +51,9 @@ func (c *Changes) AddSecret(s Secret, to name.Resource, version uint32) {
 	}
 	if kind, _ := resolve(strings.TrimSuffix(s.Mount, "/")); kind == wire.KindV1 || kind == "config" {
 		c.Add(s.Mount, fmt.Sprintf("secrets keep their paths; for settings and in sys/mounts, the mount is %s", vault))
-		// The secret team/kv/data/x makes the API path of team/kv/x ambiguous.
+		// Warn if this secret makes another secret's API path ambiguous. For example,
+		// "team/kv/data/x" is both the name of a secret and the KV version 2 API path of the secret
+		// team/kv/x.
 		if endpoint, other := resolve(s.Path); strings.HasPrefix(s.Path, s.Mount+endpoint+"/") {
 			c.Add(other, fmt.Sprintf("because of %s, use the mount %s, and put %s before the path",
 				s.Path, vault, folder))
@@ -60,16 +63,17 @@ func (c *Changes) AddSecret(s Secret, to name.Resource, version uint32) {
 	}
 }
 
-// resolve returns the kind of endpoint and the secret (VAULT/PATH) that a read of an API path
-// reaches in Hizo. The kind is empty if Hizo rejects the path.
+// resolve returns what a Vault API read of apiPath would reach in Hizo: the kind of endpoint, and
+// the secret as VAULT/PATH. The kind is empty if Hizo rejects the path.
 func resolve(apiPath string) (kind, secret string) {
 	vault, kind, path, _ := wire.Request{Verb: http.MethodGet, Path: apiPath}.KV()
 	return kind, vault + "/" + path
 }
 
-// Shadowed returns the secrets that Hizo would serve to the clients of another secret, if both
-// kept their paths. It maps each one's path to the other secret's path. For example, a read of the
-// KV version 1 secret legacy/data/app is also a KV version 2 read of legacy/app.
+// Shadowed finds the secrets whose paths would collide in Hizo's Vault API. For example, Hizo
+// treats a read of the KV version 1 secret legacy/data/app as a KV version 2 read of legacy/app.
+// The result maps the path of the secret that Hizo would serve (legacy/app) to the path of the
+// secret that the client meant (legacy/data/app).
 func (c *Content) Shadowed() map[string]string {
 	shadowed := map[string]string{}
 	for _, s := range c.Secrets {

@@ -124,8 +124,8 @@ func (r *reading) tolerate(what string, err error) error {
 	return err
 }
 
-// settings adds a mount's settings to r.Omitted, unless they are Vault's defaults or the token is
-// not allowed to read them.
+// settings adds a mount's settings to r.Omitted if they differ from Vault's defaults. It does
+// nothing if the token is not allowed to read them.
 func (r *reading) settings(ctx context.Context, m mount) error {
 	var config struct {
 		MaxVersions int    `json:"max_versions"`

@@ -17,14 +17,15 @@ type Backup struct {
 	// An S3-compatible bucket for backups.
 	S3 *S3 `yaml:"s3"`
 
-	// Interval between backups. Without this or `cron`, backups run only on request.
+	// Interval between backups. If neither `every` nor `cron` is set, backups run only on request.
 	Every time.Duration `yaml:"every"`
 	// Schedule in crontab format.
 	Cron string `yaml:"cron"`
 	// Time zone of `cron`. Default: UTC.
 	TimeZone string `yaml:"time_zone"`
 
-	// Minimum number of backups to keep. Without this or `keep_for`, backups are never deleted.
+	// Minimum number of backups to keep. If neither `keep` nor `keep_for` is set, backups are never
+	// deleted.
 	Keep int `yaml:"keep"`
 	// Minimum age at which a backup is deleted.
 	KeepFor time.Duration `yaml:"keep_for"`

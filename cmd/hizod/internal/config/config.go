@@ -1,5 +1,6 @@
-// Package config reads and validates the YAML configuration file of a node.
-// docs/reference/configuration.md is generated from the field comments, so they address operators.
+// Package config reads and validates the YAML configuration file of a node. The comments on the
+// struct fields are written for operators, because docs/reference/configuration.md is generated
+// from them.
 package config
 
 import (
@@ -27,8 +28,8 @@ const maxFileSize = 1 << 20
 // rejectionFile is the name of the file in data_dir that records that the HSM rejected the PIN.
 const rejectionFile = "pin-rejected"
 
-// Config is the configuration file of a node. It holds no secrets, only the paths of the files with
-// the HSM's PIN and the join token.
+// Config is the configuration file of a node. It holds no secrets. For the HSM's PIN and the join
+// token, it holds only the paths of the files that contain them.
 type Config struct {
 	// Required. Name of this node, unique in the cluster. It cannot be changed.
 	Node string `yaml:"node"`
@@ -65,8 +66,8 @@ type Config struct {
 	// Enables the web UI. Set it on all nodes.
 	Web *Web `yaml:"web"`
 
-	// Permanently marks the data as that of a development cluster. `hizod dev` sets it. Without it,
-	// `hizod server` rejects marked data.
+	// Permanently marks the node's data as development data. `hizod dev` sets this option. `hizod
+	// server` accepts development data only if this option is set.
 	Development bool `yaml:"development"`
 	// Keeps the process out of swap (mlockall). Requires `CAP_IPC_LOCK` or a raised
 	// `RLIMIT_MEMLOCK`.
@@ -98,11 +99,11 @@ type Clients struct {
 	// DNS names and IP addresses for the TLS certificates that HTTP clients verify. Use the same
 	// list on all nodes.
 	Names []string `yaml:"names"`
-	// Rate limit on the successful logins and job starts of each user or workload.
+	// Rate limit on how often each user or workload can log in successfully or start a job.
 	Logins Logins `yaml:"logins"`
 }
 
-// Logins sets a rate limit on successful logins and job starts for each user or workload. The limit
+// Logins limits how often each user or workload can log in successfully or start a job. The limit
 // keeps a single credential from filling the audit log. Zero values select the defaults.
 type Logins struct {
 	// Sustained rate. Default: 100.
@@ -191,8 +192,8 @@ type Raft struct {
 type Rotation struct {
 	// A program that rotations can run. `hizo rotation set` refers to it by NAME.
 	Commands map[string]Command `yaml:"commands"`
-	// Blocked networks that webhooks can connect to anyway. Loopback, link-local and cloud metadata
-	// addresses and the cluster's nodes are blocked.
+	// Networks that webhooks can connect to although they are blocked by default. By default, Hizo
+	// blocks loopback, link-local and cloud metadata addresses, and the cluster's nodes.
 	WebhookAllow []string `yaml:"webhook_allow"`
 }
 
@@ -206,15 +207,15 @@ type Command struct {
 	User string `yaml:"user"`
 	// Time limit of one run. Default: 20s.
 	Timeout time.Duration `yaml:"timeout"`
-	// Allows the program to run as hizod's own user, unless that is root.
+	// Allows the program to run as the same OS user as hizod. It does not allow running as root.
 	SameUser bool `yaml:"same_user"`
 }
 
 // Disk says how much disk space is reserved for this node.
 type Disk struct {
-	// Minimum free space in MiB, capped at 5% of the file system. Below it, the node gives up
-	// leadership or serves only administrators. A placeholder file occupies half of the reserve. 0
-	// disables the reserve. Default: 256, or 32 in development.
+	// Disk reserve: the minimum free space in MiB, capped at 5% of the file system. With less free
+	// space, the node gives up leadership or serves only administrators. A placeholder file
+	// occupies half of the reserve. 0 disables the reserve. Default: 256, or 32 in development.
 	ReserveMiB *int `yaml:"reserve_mib"`
 }
 
@@ -448,7 +449,7 @@ func (l Log) level() (slog.Level, error) {
 	return level, err
 }
 
-// SetLevel sets `to` to the configured level.
+// SetLevel stores the configured log level in the variable `to`.
 func (l Log) SetLevel(to *slog.LevelVar) {
 	level, err := l.level()
 	if err != nil {
@@ -457,8 +458,8 @@ func (l Log) SetLevel(to *slog.LevelVar) {
 	to.Set(level)
 }
 
-// NewLogger returns a logger that writes to w. It sets `level`, which controls the logger from then
-// on.
+// NewLogger returns a logger that writes to w. It stores the configured log level in the `level`
+// variable. Later changes to that variable change the logger's level.
 func (l Log) NewLogger(w io.Writer, level *slog.LevelVar) *slog.Logger {
 	l.SetLevel(level)
 	opts := &slog.HandlerOptions{Level: level}

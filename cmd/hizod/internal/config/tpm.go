@@ -25,7 +25,8 @@ type TPM struct {
 }
 
 // Boot makes the node's keys usable only in approved boot states. A boot state is a set of TPM PCR
-// values. It is approved if it has a signature that the key in ApproverFile verifies.
+// values. To approve a state, sign it with the private key that matches the public key in
+// ApproverFile.
 type Boot struct {
 	// Required. PCRs that make up the boot state, such as `[4, 7, 8, 9]`.
 	PCRs []uint `yaml:"pcrs"`
@@ -50,7 +51,8 @@ func (c TPM) check(bad func(format string, args ...any)) {
 	}
 }
 
-// Load returns the configuration for package tpm. It reads the approver's key.
+// Load returns the configuration for package tpm. If measured boot is configured, Load reads the
+// public key in Boot.ApproverFile.
 func (c TPM) Load() (tpm.Config, error) {
 	cfg := tpm.Config{Device: c.Device, File: c.File, OwnerPasswordFile: c.OwnerPasswordFile}
 	if c.Boot == nil {
@@ -78,9 +80,9 @@ func KeyFromPEM(text []byte, parse func(der []byte) (any, error)) any {
 	return nil
 }
 
-// CheckTPMPrepared returns an error if the node's TPM keys have not been generated yet. Only
-// development nodes generate the keys at startup, because doing so in a restart loop could wear out
-// the TPM's flash memory.
+// CheckTPMPrepared returns an error if the node's TPM keys have not been generated yet. Development
+// nodes are exempt, because they generate the keys at startup. Other nodes must not do that,
+// because generating keys in a restart loop could wear out the TPM's flash memory.
 func (c *Config) CheckTPMPrepared() error {
 	if c.Seal.Type != "tpm" || c.Development {
 		return nil

@@ -12,7 +12,7 @@ import (
 type Web struct {
 	// Required. Listen address, as HOST:PORT.
 	Listen string `yaml:"listen"`
-	// Required. DNS name under which browsers reach all nodes, with the port unless it is 443.
+	// Required. DNS name under which browsers reach all nodes. Include the port if it is not 443.
 	// Changing the DNS name invalidates all passkeys.
 	Name string `yaml:"name"`
 	// PEM certificate chain for the key from `hizod web-request`. It is reloaded when it changes.

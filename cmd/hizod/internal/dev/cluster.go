@@ -35,8 +35,8 @@ type localCluster struct {
 	expires time.Time // when the token in the file admin.token expires
 }
 
-// start starts all nodes. Their addresses can't change, so it first checks that no other program
-// uses them.
+// start starts all nodes. A node's addresses are fixed, so start first checks that no other program
+// is listening on them.
 func (c *localCluster) start(ctx context.Context) error {
 	for _, n := range c.nodes {
 		for _, addr := range []string{n.Clients, n.Peers, n.Gossip, n.Vault, c.dir.plan.webAddr(n.Number)} {
@@ -185,8 +185,8 @@ func (c *localCluster) enroll(ctx context.Context) error {
 	return removeFile(c.dir.path("enrollment"))
 }
 
-// join adds the remaining nodes to the cluster. For each node it issues a join token bound to the
-// node's key, waits until the node has joined, and approves the key.
+// join adds all nodes except the first to the cluster. For each node, it issues a join token that
+// is bound to the node's identity key, waits until the node has joined, and then approves that key.
 func (c *localCluster) join(ctx context.Context) error {
 	keys := make(map[string]string)
 	for _, n := range c.nodes[1:] {
@@ -313,8 +313,8 @@ func (c *localCluster) saveToken(login *hizov1.LoginResponse) error {
 	return atomicfile.Write(c.dir.path("admin.token"), []byte(login.Token+"\n"))
 }
 
-// watch reports nodes that exit. If endWithLast is true, it calls cancel when the last node has
-// exited.
+// watch reports each node that exits. If endWithLast is true, watch calls cancel once all nodes
+// have exited.
 func (c *localCluster) watch(ctx context.Context, cancel context.CancelCauseFunc, endWithLast bool) {
 	var mu sync.Mutex
 	left := len(c.nodes)

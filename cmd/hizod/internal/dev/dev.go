@@ -74,8 +74,8 @@ func (d *Cmd) Run() error {
 	if d.JSON {
 		out.json = slog.New(slog.NewJSONHandler(daemon.Log, nil))
 	}
-	// In a terminal, SIGHUP means that the window was closed, and the cluster must not stay behind.
-	// Under nohup or without a terminal, the signal is an accident.
+	// In an interactive terminal, SIGHUP means that the window was closed, so stop the cluster.
+	// Under nohup or without a terminal, SIGHUP is assumed to be accidental.
 	interactive := !signal.Ignored(syscall.SIGHUP) && hasTerminal()
 	daemon.HandleSignals(func() {
 		if interactive {
@@ -129,8 +129,8 @@ func (d *Cmd) run(ctx context.Context, out *reporter) error {
 		cluster.nodes = append(cluster.nodes, node)
 	}
 	defer func() {
-		// Delete the env file first, because scripts take its existence to mean that the cluster is
-		// ready.
+		// Delete the env files before stopping the cluster, because scripts assume that the cluster
+		// is ready while these files exist.
 		if err := errors.Join(removeFile(dir.path("env")), removeFile(dir.path("env.ps1")),
 			cluster.stop()); err != nil {
 			out.warn("%v", err)

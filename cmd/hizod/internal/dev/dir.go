@@ -61,8 +61,8 @@ type clusterPlan struct {
 
 const planFormat = 2
 
-// member holds the name and addresses of a node. They must not change, because the cluster
-// identifies its members by them.
+// member holds the name and addresses of a node. These values must not change, because the cluster
+// uses them to identify the node.
 type member struct {
 	Number  int    `json:"number"`
 	Name    string `json:"name"`
@@ -136,8 +136,8 @@ func (d *clusterDir) path(elem ...string) string {
 
 func (d *clusterDir) node(i int) string { return d.path("nodes", strconv.Itoa(d.plan.Nodes[i].Number)) }
 
-// isClusterDir reports whether `hizod dev` created the directory: it holds hizo-dev.json, or only
-// the lock file.
+// isClusterDir reports whether `hizod dev` created the directory with the given entries. That is
+// the case if the directory contains hizo-dev.json, or contains nothing but the lock file.
 func isClusterDir(entries []fs.DirEntry) bool {
 	for _, e := range entries {
 		if e.Name() == "hizo-dev.json" {

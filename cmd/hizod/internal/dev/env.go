@@ -63,8 +63,8 @@ func (c *localCluster) writeEnv() ([]string, error) {
 	return env, atomicfile.Write(c.dir.path("env"), []byte(text.String()))
 }
 
-// findSibling returns the directory of this executable, if the named program is in that directory
-// and not in the PATH.
+// findSibling looks for the named program next to the running executable, and returns that
+// directory. It returns false if the program is not there, or is already in the PATH.
 func findSibling(program string) (string, bool) {
 	if _, err := exec.LookPath(program); err == nil {
 		return "", false
@@ -104,10 +104,11 @@ func runCommand(ctx context.Context, command string, env []string) error {
 	stdin := int(os.Stdin.Fd())
 	if group, err := unix.IoctlGetInt(stdin, unix.TIOCGPGRP); err == nil && group == unix.Getpgrp() {
 		cmd.SysProcAttr.Foreground, cmd.SysProcAttr.Ctty = true, stdin
-		// Take the terminal back on return. Ignore the error, because the terminal may be closed by
-		// then.
+		// On return, move this process back to the terminal's foreground. Ignore the error, because
+		// the terminal may be closed by then.
 		defer func() {
-			// Ignore SIGTTOU only now, because the command would inherit that setting.
+			// Ignore SIGTTOU, which a background process gets when it takes over the terminal. Do
+			// not ignore it earlier, because the command would inherit that setting.
 			signal.Ignore(syscall.SIGTTOU)
 			defer signal.Reset(syscall.SIGTTOU)
 			_ = unix.IoctlSetPointerInt(stdin, unix.TIOCSPGRP, unix.Getpgrp())

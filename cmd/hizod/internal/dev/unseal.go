@@ -17,8 +17,8 @@ import (
 	"github.com/hizo/hizo/cmd/internal/atomicfile"
 )
 
-// autoUnsealTimeout is how long to wait for the nodes to unseal each other before entering the key
-// holders' shares.
+// autoUnsealTimeout is how long `hizod dev` waits for the nodes to unseal each other. After that
+// time, it submits the key holders' unseal shares.
 const autoUnsealTimeout = 10 * time.Second
 
 // newKeyHolders generates an age identity for each key holder and returns the public keys.

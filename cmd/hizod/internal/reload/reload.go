@@ -20,15 +20,16 @@ type setting struct {
 	reload func() error
 }
 
-// Add registers a setting under its configuration key or flag. If the reload function fails, it
-// must leave the old value in use.
+// Add registers a reloadable setting. The name is the setting's configuration key or flag. If the
+// reload function fails, that function must leave the old value in use.
 func (s *Set) Add(name string, reload func() error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.settings = append(s.settings, setting{name, reload})
 }
 
-// Reload reloads every setting, even if some fail. It logs one line, whatever the log level is.
+// Reload reloads every setting, even if some fail. It logs the result in one line, regardless of
+// the configured log level.
 func (s *Set) Reload(log *slog.Logger) {
 	s.mu.Lock()
 	settings := s.settings

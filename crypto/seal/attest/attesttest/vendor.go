@@ -28,8 +28,7 @@ type Vendor struct {
 	dir string
 }
 
-// NewVendor returns a vendor with a new key. It skips the test unless integration tests are
-// enabled.
+// NewVendor returns a vendor with a new key. It skips the test if integration tests are disabled.
 func NewVendor(t testing.TB) *Vendor {
 	t.Helper()
 	testenv.Integration(t, "swtpm-tools")

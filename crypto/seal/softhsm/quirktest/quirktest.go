@@ -25,7 +25,8 @@ type Module struct {
 	dir  string
 }
 
-// Build compiles a PKCS#11 module that forwards calls to the module at the given path.
+// Build compiles a PKCS#11 proxy module. The proxy forwards calls to the real module, whose path is
+// the `behind` argument.
 func Build(t testing.TB, behind string) *Module {
 	t.Helper()
 	dir := t.TempDir()

@@ -52,8 +52,9 @@ func (c *Cmd) Run(s *cli.Session) error {
 	}
 	launch.SweepFiles(s)
 	log := slog.New(slog.NewTextHandler(s.Log(), nil))
-	// The agent has nothing to reload: it follows changes of secrets by itself. A running command
-	// also gets the signal, from the supervisor.
+	// Do not exit on SIGHUP. The agent has nothing to reload, because it picks up changed secrets
+	// automatically. If the agent runs a command, the supervisor forwards the signal to that
+	// command.
 	daemon.HandleSignals(func() { log.Info("SIGHUP: the agent keeps running") })
 	ctx := s.Ctx
 	if cfg.Command == nil { // an agent that runs a command forwards these signals to that command instead

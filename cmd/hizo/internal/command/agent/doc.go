@@ -1,3 +1,3 @@
-// Package agent implements `hizo agent`, which keeps files, a command or a socket supplied
-// with secrets.
+// Package agent implements `hizo agent`, which delivers secrets to files, a command or a socket,
+// and keeps them up to date.
 package agent

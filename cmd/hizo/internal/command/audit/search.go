@@ -83,8 +83,8 @@ func searchAudit(
 	}
 }
 
-// maxTokenLifetime is the longest token lifetime that the server allows. It bounds how long before
-// a request the matching login can have happened.
+// maxTokenLifetime is the longest token lifetime that the server allows. So the login that issued a
+// request's token happened at most this long before the request.
 const maxTokenLifetime = 24 * time.Hour
 
 // searchByClaim finds the audit records of callers who logged in with a given identity claim. Only

@@ -24,7 +24,8 @@ func (c *tailCmd) Run(s *cli.Session, cl *client.Client) error {
 	// One audit record can arrive as several rows with the same sequence number, and the stream can
 	// break between them. Count the rows, so that none is printed twice after reconnecting.
 	var last uint64
-	// rows of the record numbered `last`: printed in total, and received on the current stream
+	// Both counters refer to the rows of the record numbered `last`. shown is how many were printed
+	// in total, and received is how many arrived on the current stream.
 	var shown, received int
 	for {
 		next, err := tail(s.Ctx, cl, request, func(r *hizov1.AuditRecord) error {
@@ -43,9 +44,10 @@ func (c *tailCmd) Run(s *cli.Session, cl *client.Client) error {
 		case !c.Follow || next == 0 || !isConnectionError(err):
 			return err
 		}
-		// The stream broke, for example in a failover. Resume at the last record shown, because it
-		// may have more rows. From=0 would select the newest records, so use at least 1. That can
-		// skip only record 0, whose single row was already shown.
+		// The stream broke, for example in a failover. Resume at the last record shown, because
+		// that record may have more rows. From must be at least 1, because 0 selects the newest
+		// records. So if the last record shown is record 0, it is skipped. That is safe, because
+		// record 0 has only one row.
 		request, received = &hizov1.TailRequest{From: max(last, 1), Follow: true}, 0
 	}
 }

@@ -20,8 +20,9 @@ type progress struct {
 	written time.Time
 }
 
-// onCheckpoint records the state at a verified checkpoint. It ignores checkpoints with too few
-// signers, so that a later verification never resumes from such a checkpoint.
+// onCheckpoint is called with the verification state at each verified checkpoint. It remembers the
+// state only if the cluster had at least --min-signers members at that checkpoint, so that a later
+// verification never resumes from a checkpoint with too few signers.
 func (p *progress) onCheckpoint(state audit.State) error {
 	if len(state.Signers) < p.cmd.MinSigners {
 		return nil
@@ -34,8 +35,9 @@ func (p *progress) onCheckpoint(state audit.State) error {
 	return p.cmd.saveState(state)
 }
 
-// saveOnError saves the newest state after an interruption, and adds the number of verified records
-// to the error.
+// saveOnError is called when verification stops with the error `why`. If verification was merely
+// interrupted, saveOnError saves the newest state and adds the number of verified records to the
+// error.
 func (p *progress) saveOnError(why error) error {
 	if _, forged := errors.AsType[*audit.VerifyError](why); forged || p.state.Size == 0 {
 		return why

@@ -58,8 +58,8 @@ func (c *whatCmd) Run(s *cli.Session, cl *client.Client) error {
 }
 
 // applyRemedies invalidates secret values that an identity has received. Each value's Remedy field
-// names the action to take, such as a rotation. Duplicate actions run only once, and a failure does
-// not stop the remaining actions.
+// names the action that invalidates it, such as a rotation. Identical actions run only once. If an
+// action fails, the remaining ones still run.
 func applyRemedies(s *cli.Session, cl *client.Client, values []*hizov1.ReceivedValue, gap *hizov1.AuditGap) error {
 	done, code := map[[3]string]bool{}, 0
 	for _, v := range values {

@@ -71,7 +71,8 @@ func (c *idTokenPublishCmd) Run(s *cli.Session, cl *client.Client) error {
 		if err := writePublic(c.Dir, "jwks.json", p.GetJwks()); err != nil {
 			return err
 		}
-		// Some verifiers, such as SeaweedFS, read no discovery document and expect the keys here.
+		// Also write the keys to .well-known/jwks.json. Some verifiers, such as SeaweedFS, do not
+		// read the discovery document and always look there.
 		wellKnown := filepath.Join(c.Dir, ".well-known")
 		if err := writePublic(wellKnown, "jwks.json", p.GetJwks()); err != nil {
 			return err

@@ -19,8 +19,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// n1 is the leader, and the other nodes wait for approval. n1 and n2 have a vendor certificate in
-// their TPM, n3 has a TPM without a certificate, and n4 has a key file.
+// In this test, n1 is the leader and the other nodes are waiting for approval. The TPMs of n1 and
+// n2 have a vendor certificate. The TPM of n3 has none, and n4 uses a key file instead of a TPM.
 func TestAttest(t *testing.T) {
 	t.Parallel()
 	check := func(err error) {

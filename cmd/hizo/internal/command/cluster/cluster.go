@@ -132,9 +132,10 @@ func (c *approveCmd) Run(s *cli.Session, cl *client.Client) error {
 	return showMember(s, resp, err)
 }
 
-// key returns the fingerprint of the node key to approve. Without --fingerprint, it looks up and
-// prints the node's current fingerprint, for the user to compare with `hizod identity`. Approval is
-// by fingerprint and not by name, because another node could take over the name.
+// key returns the fingerprint of the node key to approve. If --fingerprint is not set, key looks up
+// the node's current fingerprint and prints it, so that the user can compare it with the output of
+// `hizod identity`. Nodes are approved by fingerprint rather than by name, because another node
+// could take over the name.
 func (c *approveCmd) key(s *cli.Session, cl *client.Client) (string, error) {
 	if c.Fingerprint != "" {
 		return c.Fingerprint, nil

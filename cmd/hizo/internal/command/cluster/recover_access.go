@@ -13,7 +13,7 @@ type recoverAccessCmd struct {
 }
 
 // Run generates a recovery code locally, without contacting the cluster. The code becomes valid
-// only after the key holders approve it by sending its hash to the cluster.
+// only after the key holders approve it. They do so by sending the code's hash to the cluster.
 func (c *recoverAccessCmd) Run(s *cli.Session) error {
 	code := auth.NewToken(auth.EnrollmentCode)
 	hash := code.Hash()

@@ -12,8 +12,8 @@ import (
 
 type statusCmd struct{}
 
-// Run queries every node. It takes the cluster's state from the leader or, if there is no leader,
-// from the node with the highest applied index.
+// Run queries every node. It shows the cluster's state as the leader reports it. If there is no
+// leader, it uses the node with the highest applied Raft index.
 func (statusCmd) Run(s *cli.Session) error {
 	nodes, err := s.QueryNodes(s.Ctx)
 	if err != nil {

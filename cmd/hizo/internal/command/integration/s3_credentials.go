@@ -12,8 +12,8 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/launch"
 )
 
-// Bounds of an access key's lifetime. The minimum must exceed 15 minutes, because boto3 refreshes a
-// key with less time left before every request. The maximum is the cluster's limit.
+// Bounds of an access key's lifetime. The minimum must exceed 15 minutes: if a key has less than
+// that left, boto3 refreshes it before every request. The maximum is the cluster's limit.
 const (
 	minKeyLifetime = 16 * time.Minute
 	maxKeyLifetime = time.Hour

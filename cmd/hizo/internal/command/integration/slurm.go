@@ -85,8 +85,8 @@ type slurmEpilogCmd struct{ slurmDir }
 // starts no job on a node while an Epilog runs there.
 const (
 	epilogSweep = 3 * time.Second
-	// epilogRevoke is long enough for a leader failover, or for one backoff after a rate-limited
-	// login.
+	// epilogRevoke is the timeout for revoking a job's leases. It is long enough for a leader
+	// failover, or for one retry after a rate-limited login.
 	epilogRevoke = 12 * time.Second
 )
 
@@ -112,8 +112,9 @@ func (c *slurmEpilogCmd) Run(s *cli.Session) error {
 	return failed
 }
 
-// revoke revokes the job's leases. It logs in as the job, so the Slurm node needs no permissions of
-// its own. It signs a new token for this login, because the job's original token may have expired.
+// revoke revokes the job's leases. It logs in with the job's identity, so the Slurm node needs no
+// permissions of its own. It signs a new token for this login, because the job's original token may
+// have expired.
 func (c *slurmEpilogCmd) revoke(ctx context.Context, job slurm.Job) error {
 	ctx, cancel := context.WithTimeout(ctx, epilogRevoke)
 	defer cancel()

@@ -25,7 +25,7 @@ func (c *failedListCmd) Run(s *cli.Session, cl *client.Client) error {
 	})
 }
 
-// failedLeases holds the arguments that select failed leases. A lease is failed if its database
+// failedLeases holds the arguments that select failed leases. A failed lease is one whose database
 // user could not be dropped.
 type failedLeases struct {
 	ID  []string `arg:"" optional:"" name:"id" help:"IDs of the leases."`

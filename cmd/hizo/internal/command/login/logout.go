@@ -20,8 +20,8 @@ type LogoutCmd struct {
 }
 
 func (c *LogoutCmd) Run(s *cli.Session) error {
-	// A job that uses a workload token has no saved login, so log in first to revoke the job's
-	// leases.
+	// If the environment provides a workload token, this is a job with no saved login. Log in with
+	// that token first, in order to revoke the job's leases.
 	if job := (joblogin.Job{Federated: joblogin.Federated{As: c.As}}); c.Leases && job.FromEnvironment(s) {
 		cl, err := job.Connect(s)
 		if err != nil {
@@ -58,8 +58,8 @@ func (c *LogoutCmd) Run(s *cli.Session) error {
 	return s.ShowNote(revoked, "logged out; revoked tokens: %d", revoked.GetRevoked())
 }
 
-// revoke revokes the token. It creates the client itself, so that `hizo logout --force` works even
-// if no cluster is configured.
+// revoke revokes the login token. It creates the client itself instead of receiving it as an
+// argument of Run, so that `hizo logout --force` works even if no cluster is configured.
 func (c *LogoutCmd) revoke(s *cli.Session) (*hizov1.LogoutResponse, error) {
 	cl, err := s.Connect()
 	if err != nil {

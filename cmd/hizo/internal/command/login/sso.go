@@ -39,8 +39,8 @@ func (c *Cmd) bySSO(s *cli.Session, cl *client.Client) (*hizov1.LoginResponse, e
 	}
 }
 
-// linkCode reads the one-time link that --bind requires, and returns the code that the link
-// contains.
+// linkCode returns the code from the one-time link that the user must provide with --bind. Without
+// --bind, it returns "".
 func (c *Cmd) linkCode(s *cli.Session) (string, error) {
 	if !c.Bind {
 		return "", nil

@@ -37,9 +37,9 @@ type configFile struct {
 	values []varfile.Value
 }
 
-// Run has the cluster re-encrypt the encrypted variables in the given files with each pipeline's
-// newest key. The files are changed only after the cluster has responded for every variable.
-// Nothing is decrypted on this machine.
+// Run asks the cluster to re-encrypt the encrypted variables in the given files with each
+// pipeline's newest key. The files are changed only after the cluster has responded for every
+// variable. Nothing is decrypted on this machine.
 func (c *reencryptCmd) Run(s *cli.Session, cl *client.Client) error {
 	files, err := c.read()
 	if err != nil {
@@ -111,8 +111,8 @@ const (
 )
 
 // reencryptAll asks the cluster to re-encrypt the values, and returns the response for each value.
-// Each request holds values with the same encryption key, because the cluster looks up the pipeline
-// by that key.
+// It groups the values into requests by their current encryption key, because the cluster uses that
+// key to find the pipeline.
 func reencryptAll(
 	s *cli.Session, cl *client.Client, pipeline cli.PipelineName, files []configFile,
 ) (map[reencryptKey]*hizov1.ReencryptResponse_Item, error) {
@@ -161,7 +161,7 @@ func reencryptAll(
 	return results, nil
 }
 
-// write replaces the file, unless it has changed since it was read.
+// write replaces the file's content with text. It fails if the file has changed since it was read.
 func (f *configFile) write(text []byte) error {
 	now, err := cli.ReadFile(f.path, varfile.MaxFile)
 	if err != nil {

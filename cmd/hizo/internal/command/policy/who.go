@@ -60,7 +60,8 @@ func (c *whoCmd) Run(s *cli.Session, cl *client.Client) error {
 	return nil
 }
 
-// noteIndirectAccess explains the rows that stand for more access than they show.
+// noteIndirectAccess prints notes about rows that imply more access than the table shows, such as a
+// row for a group.
 func noteIndirectAccess(s *cli.Session, paths []*hizov1.AccessPath) {
 	var group, share, writer bool
 	for _, p := range paths {

@@ -35,8 +35,8 @@ func (c *runCmd) Run(s *cli.Session, cl *client.Client) error {
 	next, stop := iter.Pull2(cl.FollowRotation(ctx, c.request()))
 	defer stop()
 	before, err, _ := next()
-	// Continue even if permission was denied. rotations.Start below is then denied too, which
-	// records the attempted rotation in the audit log.
+	// Continue even if permission was denied. The call to rotations.Start below will be denied too,
+	// and that denial records the attempted rotation in the audit log.
 	if err != nil && !client.IsReason(err, hizov1.ReasonPermissionDenied) {
 		return err
 	}
@@ -94,8 +94,8 @@ func (c *runCmd) wait(
 	}
 }
 
-// outcome returns an error unless the given rotation attempt succeeded. The attempt must no longer
-// be running.
+// outcome looks up the rotation with the number `attempt` in the history, and returns nil if it
+// succeeded. That rotation must no longer be running.
 func (c *runCmd) outcome(h *hizov1.RotationHistoryResponse, attempt uint32) error {
 	for _, a := range h.GetAttempts() {
 		if a.GetNumber() == attempt && a.GetOutcome() == "finished" {

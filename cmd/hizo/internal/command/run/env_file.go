@@ -12,20 +12,21 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
 )
 
-// envFiles holds the files of --env-file. They are parsed twice. The first pass finds the
-// references and encrypted variables to fetch. The second pass computes the other values, so that
-// ${NAME} expands to what the command gets as NAME, wherever that comes from.
+// envFiles holds the files given with --env-file. They are parsed twice. The first pass finds the
+// secret references and encrypted variables to fetch. The second pass computes the remaining
+// values. By then all values are known, so ${NAME} expands to exactly the value that the command
+// receives as NAME.
 //
-// Only references that are written in a file are resolved. Text that is expanded into a value,
-// which an attacker may control, never adds one.
+// Only references that appear literally in a file are resolved. Text that comes from expanding
+// ${NAME} is never treated as a reference, because an attacker may control that text.
 type envFiles struct {
 	paths, texts []string
 	inherited    []string                         // environment that ${NAME} can use; has no credentials
 	note         func(format string, args ...any) // prints the warnings; nil once they are printed
 }
 
-// unresolved stands for the value of a reference or an encrypted variable that was not fetched. No
-// variable can hold it.
+// unresolved is a placeholder for the value of a secret reference or an encrypted variable that has
+// not been fetched. It contains a NUL byte, so no real environment variable can have this value.
 const unresolved = "\x00unresolved"
 
 func (f *envFiles) read(paths []string) error {
@@ -42,7 +43,8 @@ func (f *envFiles) read(paths []string) error {
 	return nil
 }
 
-// parse parses all files in order, and returns their warnings. For resolve, see dotenv.Parse.
+// parse parses all files in order, and returns their warnings. It calls resolve for each
+// assignment, as described at dotenv.Parse.
 func (f *envFiles) parse(
 	env map[string]string, resolve func(path string, v dotenv.Variable) (string, error),
 ) (warnings []string, _ error) {
@@ -66,7 +68,8 @@ func (f *envFiles) parse(
 	return warnings, nil
 }
 
-// variables is the first pass. It returns one variable for each assignment.
+// variables parses the env files before any value is fetched (the first pass). It returns one
+// variable for each assignment.
 func (f *envFiles) variables() (out []variable, _ error) {
 	_, err := f.parse(dotenv.Environ(f.inherited), func(path string, v dotenv.Variable) (string, error) {
 		out = append(out, variable{name: v.Name, assignment: len(out) + 1})
@@ -86,8 +89,9 @@ func (f *envFiles) variables() (out []variable, _ error) {
 	return out, err
 }
 
-// expand is the second pass. It adds the variables without references to cmd. The fetched argument
-// holds the values of the flags, the pipeline and the files' references, as NAME=VALUE.
+// expand parses the env files again after the values have been fetched (the second pass). It adds
+// the variables that contain no secret reference to cmd. `fetched` holds the fetched values as
+// NAME=VALUE: those requested by flags, by the pipeline, and by references in the files.
 func (f *envFiles) expand(cmd *child.Command, vars []variable, fetched []string) error {
 	if len(f.paths) == 0 {
 		return nil

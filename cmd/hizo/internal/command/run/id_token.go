@@ -71,7 +71,8 @@ func (j *runJob) keepIDTokens(s *cli.Session, dir *ramdir.Dir) (stop func(), _ e
 }
 
 // renew writes a new token whenever a third of the token's lifetime has passed. After a failure it
-// retries at a shorter interval. The old token stays in its file unless the failure is a denial.
+// retries at a shorter interval. The old token stays in its file after any failure except a denial
+// by the cluster.
 func (f idTokenFile) renew(
 	ctx context.Context, ttl time.Duration, write func(context.Context) (time.Duration, error),
 	note func(string, ...any),

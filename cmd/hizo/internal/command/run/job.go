@@ -36,8 +36,9 @@ func (j *runJob) hasFiles() bool {
 	return len(j.idTokens) > 0 || slices.ContainsFunc(j.vars, func(v variable) bool { return v.as == asFile })
 }
 
-// getenv returns a variable of the command as far as it is known before the values are fetched. It
-// returns `unresolved` for a variable of a flag or a file whose value comes from the cluster.
+// getenv returns the value that an environment variable of the command is known to have before any
+// secrets are fetched. If a flag or an env file sets the variable to a value from the cluster,
+// getenv returns the placeholder `unresolved`.
 func (j *runJob) getenv(name string) string {
 	switch i := slices.IndexFunc(j.vars, func(v variable) bool { return v.name == name }); {
 	case i >= 0 && j.vars[i].want != nil:
@@ -125,7 +126,8 @@ func (j *runJob) Command(set *values.Set) (child.Command, error) {
 	return cmd, nil
 }
 
-// addVariables adds all variables that are not inherited.
+// addVariables adds the job's own variables to cmd. It does not add those inherited from the
+// environment of this process.
 func (j *runJob) addVariables(cmd *child.Command, set *values.Set) error {
 	first := len(cmd.Env)
 	for _, v := range j.vars {
@@ -146,7 +148,8 @@ func (j *runJob) addVariables(cmd *child.Command, set *values.Set) error {
 	return j.files.expand(cmd, j.vars, append(overridden, cmd.Env[first:]...))
 }
 
-// Check implements supervise.Job. It tries out the space for the files with a file of their size.
+// Check implements supervise.Job. It verifies that there is enough space for the secret files, by
+// writing a scratch file of the same size.
 func (j *runJob) Check(set *values.Set) error {
 	const scratch = "space-check" // no variable has this name
 	var cmd child.Command
@@ -259,8 +262,8 @@ func (m *maskSet) with(set *values.Set) *mask.Patterns {
 	return m.made
 }
 
-// GuardCmd is the hidden command of the guard process, which removes the files of `hizo run
-// --secret-file` if `hizo run` is killed.
+// GuardCmd is a hidden command that `hizo run --secret-file` starts as a separate process. That
+// process removes the secret files if `hizo run` is killed.
 type GuardCmd struct {
 	Dir string `arg:""`
 }

@@ -11,7 +11,8 @@ import (
 	"github.com/hizo/hizo/crypto/secret"
 )
 
-// libpq reads PGSSLMODE from the job's environment, which can differ from that of hizo.
+// libpq reads settings such as PGSSLMODE from the job's environment, which can differ from the
+// environment of the hizo process.
 func TestKnownEnvironment(t *testing.T) {
 	t.Setenv("PGSSLMODE", "prefer")
 	t.Setenv("PGSERVICE", "prod")
@@ -34,7 +35,8 @@ func TestKnownEnvironment(t *testing.T) {
 	}
 }
 
-// GNU Wget 1.21 knows no wildcard in no_proxy, and pip uses PIP_PROXY for every host.
+// hizo must warn about proxy settings that affect particular clients. GNU Wget 1.21 does not
+// support the wildcard in no_proxy, and pip uses PIP_PROXY for every host.
 func TestWarningsOfProxies(t *testing.T) {
 	for _, c := range []struct{ env, url, want string }{
 		{"http_proxy=p no_proxy=*", "http://127.0.0.1:1", "wget"},

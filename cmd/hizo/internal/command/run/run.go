@@ -166,8 +166,8 @@ func (c *Cmd) supervise(
 		<-c.KeepAlive(ctx, s, s.Note)
 	}
 	if job.wants.Consumer {
-		// Report the secret versions to the cluster before the command gets them, so that a
-		// rotation cannot overlook this run.
+		// Report the secret versions as in use before the command receives them, so that a rotation
+		// knows that this command depends on them.
 		var err error
 		if cfg.First, err = source.Hold(ctx, set); err != nil {
 			return child.Status{}, err
@@ -179,8 +179,8 @@ func (c *Cmd) supervise(
 	}
 	cfg.Supervisor = child.NewSupervisor(child.Streams{In: s.Stdin, Out: s.Stdout, Err: s.Stderr})
 	// If SIGHUP or SIGINT was ignored when this process started, as under nohup, let the command
-	// ignore it too. The exception is --watch with an --on-change reaction, which may need to send
-	// these signals.
+	// ignore it too. Do not do so for --watch with an --on-change action, because that action may
+	// need to send these signals to the command.
 	cfg.Supervisor.PassIgnored = c.Hold || cfg.OnChange.Kind == supervise.Keep
 	defer cfg.Supervisor.Close()
 	return supervise.Run(ctx, cfg)

@@ -66,8 +66,8 @@ func (c *Cmd) checkWindowsNames(job *runJob, fetched []values.Value) error {
 		}
 		spelled[upper] = n
 		if name.ReservedVariable(n) || c.AllowReserved {
-			// This name is reserved on every OS and has passed an earlier check, so it was
-			// explicitly allowed.
+			// This name is reserved on every OS, not just on Windows. An earlier check would have
+			// rejected it, so the user must have allowed it explicitly.
 			continue
 		}
 		if name.ReservedVariable(upper) || slices.Contains([]string{

@@ -59,8 +59,8 @@ func (c *editCmd) Run(s *cli.Session, cl *client.Client) error {
 	return showStored(s, c.Secret, put, err)
 }
 
-// edit opens a secret in the user's editor: as a .env file if that format is lossless for the
-// secret, and otherwise as JSON.
+// edit opens a secret in the user's editor. It uses the .env format if that can represent the
+// secret exactly, and JSON otherwise.
 func edit(s *cli.Session, dir *ramdir.Dir, secret secretfile.Secret) (none secretfile.Secret, err error) {
 	format := "env"
 	text, notPortable, err := secret.Dotenv()

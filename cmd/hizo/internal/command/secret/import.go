@@ -49,8 +49,9 @@ type importPlan struct {
 	caller *hizov1.WhoAmIResponse // set by isEngineer
 }
 
-// isEngineer reports whether the caller is a SecurityEngineer in a vault. Other callers, such as
-// Writers, can store values, but can neither compare them nor grant them to a pipeline.
+// isEngineer reports whether the caller has the SecurityEngineer role in a vault. Other callers,
+// such as Writers, can store values. But they cannot compare values with the stored ones, or grant
+// them to a pipeline.
 func (p *importPlan) isEngineer(vault string) (_ bool, err error) {
 	const role = "SecurityEngineer"
 	if p.caller == nil {
@@ -127,7 +128,8 @@ func (c *importCmd) read(s *cli.Session) (*secretfile.File, error) {
 	defer clear(text)
 	file, err := secretfile.Source{
 		Format: c.From, Path: c.File, Destination: c.Where,
-		// A file must not be able to copy the user's login into a secret that others can read.
+		// Remove Hizo's credentials from the environment that ${NAME} expands. Otherwise an
+		// imported file could copy the user's credentials into a secret that others can read.
 		Env: dotenv.Environ(values.WithoutCredentials(os.Environ(), false)),
 	}.Parse(text)
 	if err != nil {
@@ -236,9 +238,9 @@ func (p *importPlan) planStore(secret cli.SecretName, content secretfile.Secret,
 // planVariables adds a step that grants the imported fields to the pipeline as variables. It never
 // changes an existing variable.
 //
-// The `before` argument lists the fields that the secret had before the import. A pipeline that is
-// in use or already has variables may omit some of those fields on purpose. An omitted field is
-// granted only if it is in the imported file and the user passed --pipeline.
+// The `before` argument lists the fields that the secret had before the import. If the pipeline is
+// in use or already has variables, it may lack some of those fields on purpose. Such a field is
+// granted only if the imported file contains it and the user passed --pipeline.
 func (p *importPlan) planVariables(
 	pipeline cli.PipelineName, named bool, secret cli.SecretName, content secretfile.Secret, before []string,
 ) error {

@@ -71,8 +71,9 @@ func (c *importCmd) fromVault(s *cli.Session, cl *client.Client) error {
 	return plan.run(c.DryRun)
 }
 
-// renameHint returns the command that imports a secret under another name than `rejected`. If the
-// vault's name is at fault, the command imports the whole mount.
+// renameHint suggests a command that imports a secret under a different name, because the name
+// `rejected` is invalid. If the vault part of the name is invalid, the suggested command imports
+// the whole HashiCorp Vault mount.
 func renameHint(theirs vaultsource.Secret, rejected string) string {
 	vault, _, _ := strings.Cut(rejected, "/")
 	if _, err := name.Vault(vault); err != nil {

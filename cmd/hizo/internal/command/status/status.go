@@ -19,12 +19,14 @@ type Cmd struct{}
 // askNodesAfter is how long the command waits for the leader before it also asks each node.
 const askNodesAfter = 2 * time.Second
 
-// Run prints the leader's overview. If the cluster cannot serve it, Run prints what the nodes know,
-// and exits with cli.ExitRejected.
+// Run prints the cluster overview from the leader. If the cluster cannot provide the overview, Run
+// prints the status that the individual nodes report, and exits with cli.ExitRejected.
 func (Cmd) Run(s *cli.Session, cl *client.Client) error {
 	ctx, cancel := context.WithCancel(s.Ctx)
 	defer cancel()
-	// Stop waiting early only if the nodes say that it is useless. A slow leader gets its full time.
+	// If the leader has not responded after askNodesAfter, query each node. Cancel the request to
+	// the leader only if the nodes report that the cluster cannot serve requests. A leader that is
+	// merely slow gets the full timeout.
 	outage := make(chan []cli.NodeStatus, 1)
 	defer time.AfterFunc(askNodesAfter, func() {
 		if nodes, err := s.QueryNodes(ctx); err == nil && clusterProblem(nodes) != nil {
@@ -51,8 +53,8 @@ func (Cmd) Run(s *cli.Session, cl *client.Client) error {
 	return &cli.ExitError{Code: cli.ExitRejected}
 }
 
-// clusterProblem returns why the nodes that responded cannot serve requests, or nil if they name no
-// such reason.
+// clusterProblem returns the reason why the cluster cannot serve requests, according to the nodes
+// that responded. It returns nil if their responses show no such reason.
 func clusterProblem(nodes []cli.NodeStatus) *hizov1.GetOverviewResponse_Item {
 	var members, leader, unsealed, sealFlag bool
 	for _, n := range nodes {
@@ -79,7 +81,8 @@ func clusterProblem(nodes []cli.NodeStatus) *hizov1.GetOverviewResponse_Item {
 	return nil
 }
 
-// overviewOfNodes combines the nodes' own responses. The cause is the error of GetOverview.
+// overviewOfNodes builds an overview from the status responses of the individual nodes. It is the
+// fallback for a failed GetOverview RPC, and `cause` is that RPC's error.
 func overviewOfNodes(nodes []cli.NodeStatus, cause error) *hizov1.GetOverviewResponse {
 	const status = "hizo cluster status"
 	out := &hizov1.GetOverviewResponse{Unavailable: []string{"all"}, TimeUnix: time.Now().Unix()}

@@ -21,9 +21,9 @@ type disableCmd struct {
 
 const revokeAll = "all"
 
-// Run disables a user, and then revokes a selection of the grants (such as secret IDs and
-// certificates) that the user created. Disabling comes first, so that the user cannot create
-// replacements.
+// Run disables a user, and then revokes the selected grants. A grant is access that the user
+// created, such as a secret ID or a certificate. The user is disabled first, so that they cannot
+// replace the revoked grants.
 func (c *disableCmd) Run(s *cli.Session, cl *client.Client) error {
 	grants, err := c.grants(s, cl)
 	if err != nil {
@@ -41,7 +41,8 @@ func (c *disableCmd) Run(s *cli.Session, cl *client.Client) error {
 		identities.ShowRemainingGrants(s, cl, i.GetPrincipal()))
 }
 
-// grants returns the grants of the user that --revoke accepts.
+// grants returns the revocable grants (such as secret IDs and certificates) that the user created.
+// These are the valid values of --revoke.
 func (c *disableCmd) grants(s *cli.Session, cl *client.Client) ([]*hizov1.Grant, error) {
 	l, err := cl.Identities().ListGrants(s.Ctx, &hizov1.ListGrantsRequest{Principal: c.Name})
 	return slices.DeleteFunc(l.GetGrants(), func(g *hizov1.Grant) bool { return !g.GetRevocable() }), err

@@ -9,8 +9,9 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/cli"
 )
 
-// withUsage adds a column to a table that has one row per vault. The column shows the limit of
-// which each vault uses the largest part. It is omitted if the server reported no usage.
+// withUsage adds a column to a table that has one row per vault. For each vault, the column shows
+// the limit that the vault is closest to reaching. The column is omitted if the server reported no
+// usage.
 func withUsage(t cli.Table, vaults []*hizov1.Vault) cli.Table {
 	if !slices.ContainsFunc(vaults, func(v *hizov1.Vault) bool { return len(v.GetUsage()) > 0 }) {
 		return t
