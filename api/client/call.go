@@ -220,7 +220,7 @@ func (k *call) outgoing(ctx context.Context) (context.Context, error) {
 	if len(k.gone) > 0 {
 		md.Set(hizov1.MetaLeaderGone, k.gone...)
 	}
-	if k.c.cfg.Token != nil && needsToken(k.method) {
+	if k.c.cfg.Token != nil && hizov1.NeedsToken(k.method) {
 		token, err := k.c.CurrentToken(ctx)
 		switch {
 		case err == nil:

@@ -1,27 +1,8 @@
 package client
 
 import (
-	"slices"
-
 	"github.com/hizo/hizo/api/hizov1"
 )
-
-// tokenless lists the methods that need no token.
-var tokenless = []string{
-	hizov1.AuthService_Login_FullMethodName,
-	hizov1.AuthService_LoginWorkload_FullMethodName,
-	hizov1.AuthService_LoginCertificate_FullMethodName,
-	hizov1.AuthService_LoginToken_FullMethodName,
-	hizov1.AuthService_LoginSPIFFE_FullMethodName,
-	hizov1.AuthService_Enroll_FullMethodName,
-	hizov1.SecretService_Start_FullMethodName,
-	hizov1.ClusterService_Init_FullMethodName,
-	hizov1.ClusterService_Unseal_FullMethodName,
-	hizov1.ClusterService_ApproveAccess_FullMethodName,
-	hizov1.SSOService_GetSSOStatus_FullMethodName,
-	hizov1.SSOService_BeginDevice_FullMethodName,
-	hizov1.SSOService_LoginDevice_FullMethodName,
-}
 
 // tokenOptional reports whether a method works both with and without a token. Status returns more
 // detail if a token is sent.
@@ -33,8 +14,6 @@ func isMutation(method string) bool { return !hizov1.Repeatable(method) }
 // sentOnce reports whether a method must never be retried. This is true only for the Init RPC: once
 // the cluster is initialized, a retry returns an error instead of the original response.
 func sentOnce(method string) bool { return method == hizov1.ClusterService_Init_FullMethodName }
-
-func needsToken(method string) bool { return !slices.Contains(tokenless, method) }
 
 // allowsFollower reports whether any node can serve a method, not only the leader.
 func allowsFollower(method string) bool { return method == hizov1.WatchService_Watch_FullMethodName }

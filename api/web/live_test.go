@@ -72,12 +72,12 @@ func startSite(t *testing.T, clock *clustertest.Clock, configure ...func(*api.Co
 	s.h.screen("/vaults", screen{template: "vaults", load: loadVaults, live: true})
 	server := s.Server(s.Leader().ID)
 	go func() { _ = server.ServeWeb(l) }()
-	s.logIn("bob")
+	s.useNewEngineer("bob")
 	return s
 }
 
-// logIn creates a SecurityEngineer, and makes later requests use that user's session.
-func (s *site) logIn(user string) {
+// useNewEngineer creates a SecurityEngineer, and makes later requests use that user's session.
+func (s *site) useNewEngineer(user string) {
 	s.User(user, "SecurityEngineer")
 	login, err := s.browser.PostForm(s.origin+"/login", url.Values{
 		"user": {user}, "password": {apitest.Password}, requestField: {client.NewRequestID()},
@@ -138,7 +138,7 @@ func TestSlowScreensOfOneUserDoNotStopOtherUsers(t *testing.T) {
 		return page{}, r.Context().Err()
 	}})
 	bob := *s
-	s.logIn("carol")
+	s.useNewEngineer("carol")
 	for range cap(rendering) {
 		req, _ := http.NewRequestWithContext(t.Context(), "GET", s.origin+"/slow", nil)
 		req.AddCookie(bob.session)
