@@ -7,7 +7,9 @@
 // Failure model:
 //   - When the agent exits, its files remain. Its consumer registration in the cluster is removed
 //     or goes stale.
-//   - A failed write or reload of a file is retried with backoff, except at startup.
+//   - A failed write or reload of a file is retried with backoff. At startup it is fatal, unless
+//     the disk is full and the agent has something to serve. The command then waits for the files.
+//   - If the source of one variable fails, such as a database, the others are still updated.
 //   - After a crash, each file has either its old or its new content.
 //   - While the cluster is unreachable, the agent keeps using the last fetched values. The socket
 //     and the cache serve them only up to the pipeline's time limit for offline use.
@@ -58,7 +60,8 @@ type Agent struct {
 	// map.
 	used chan map[string]uint32
 
-	servers []*http.Server
+	listeners *listeningSource
+	servers   []*http.Server
 	// tracks the processes that request secrets on demand; nil if on-demand access is not
 	// configured
 	processes *processes
@@ -99,7 +102,8 @@ func New(opts Options) (*Agent, error) {
 		used: make(chan map[string]uint32, 1), inUse: map[string]map[string]uint32{},
 	}
 	a.retry.First = firstRetry
-	a.source = &listeningSource{opts.Source, opts.Broker, opts.Log, opts.Config.Connect}
+	a.listeners = &listeningSource{Source: opts.Source, broker: opts.Broker, log: opts.Log, pending: opts.Config.Connect}
+	a.source = a.listeners
 	for _, f := range opts.Config.Files {
 		a.files = append(a.files, &file{FileConfig: f, environ: opts.Environ})
 	}
@@ -146,14 +150,30 @@ func (a *Agent) Run(ctx context.Context) (int, error) {
 		cached = !until.IsZero()
 	}
 	a.acks = values.NewAcknowledger(ctx, a.source, said, a.note)
-	if err := a.update(set, until); err != nil {
-		return 0, err // failing to write or reload a file is fatal only at startup; later it is retried
+	if err = a.update(set, until); err != nil && !a.canWaitForSpace() {
+		return 0, err
 	}
+	a.retryAfter(err)
 	if a.processes != nil {
 		go a.processes.reportVersions(ctx, func(versions map[string]uint32) { a.recordUse("processes", versions) })
 		go a.processes.sendNotes(ctx, a.id)
 	}
 	return a.follow(ctx, set, values.Follow(ctx, a.source, cached, a.note))
+}
+
+// canWaitForSpace reports whether the agent should start although some files were not written. That
+// requires a full disk as the only cause. An agent that serves nothing and only runs a command
+// fails instead, like `hizo run`.
+func (a *Agent) canWaitForSpace() bool {
+	serves := a.socket != nil || len(a.servers) > 0 || len(a.cfg.Connect) > 0
+	return (serves || a.cfg.Command == nil) &&
+		!slices.ContainsFunc(a.files, func(f *file) bool { return f.failure != nil && !isDiskFull(f.failure) })
+}
+
+// commandMustWait reports whether a variable or a file is missing for the command's first start.
+func (a *Agent) commandMustWait(set *values.Set) bool {
+	return a.cfg.Command != nil &&
+		(len(set.Unavailable) > 0 || slices.ContainsFunc(a.files, func(f *file) bool { return f.failure != nil }))
 }
 
 // follow is the agent's main loop. It delivers each new set of values that arrives on `news`; `set`
@@ -163,7 +183,7 @@ func (a *Agent) follow(ctx context.Context, set *values.Set, news <-chan *values
 	var ended chan result // nil until the command has started
 	for starting := true; ; {
 		a.startReload(ctx)
-		if starting && a.reloads.running == nil && set.Denied == nil {
+		if starting && a.reloads.running == nil && set.Denied == nil && !a.commandMustWait(set) {
 			starting, ended = false, a.startCommand(ctx, set)
 		}
 		select {
@@ -294,24 +314,46 @@ func (a *Agent) fetchInitial(ctx context.Context) (*values.Set, time.Time, error
 				err = errors.Join(err, failed)
 			}
 		}
+		cached, until, cerr := a.loadCache(err)
 		if ctx.Err() != nil || !client.IsOutage(err) {
 			return nil, time.Time{}, err
 		}
+		problem := "the cluster is unreachable"
+		if values.IsSourceOutage(err) {
+			problem = "a lease or an upstream is unavailable"
+		}
+		if cerr == nil {
+			a.log.Warn(problem+": starting with cached values", slog.Any("error", err), slog.Time("until", until))
+			return cached, until, nil
+		}
 		if a.cache != nil {
-			set, until, cerr := a.cache.load()
-			if cerr == nil {
-				a.log.Warn("the cluster is unreachable: starting with cached values", slog.Any("error", err),
-					slog.Time("until", until))
-				return set, until, nil
-			}
-			a.log.Warn("the cluster is unreachable", slog.Any("error", err), slog.Any("cache", cerr))
+			a.log.Warn(problem, slog.Any("error", err), slog.Any("cache", cerr))
 		} else {
-			a.log.Warn("the cluster is unreachable", slog.Any("error", err))
+			a.log.Warn(problem, slog.Any("error", err))
 		}
 		if !values.Sleep(ctx, pause) {
 			return nil, time.Time{}, context.Cause(ctx)
 		}
 	}
+}
+
+// loadCache returns the cached values and their expiry, after a fetch has failed with fetchErr. If
+// that fetch was partial, its values replace those of an existing cache, which may have been
+// removed or destroyed since. They never create a cache, so a first start needs all values.
+func (a *Agent) loadCache(fetchErr error) (*values.Set, time.Time, error) {
+	if a.cache == nil {
+		return nil, time.Time{}, errNoCache
+	}
+	set, until, err := a.cache.load()
+	partial, ok := errors.AsType[*values.PartialError](fetchErr)
+	if err != nil || !ok {
+		return set, until, err
+	}
+	set.Wipe()
+	if err := a.updateCache(partial.Set); err != nil {
+		return nil, time.Time{}, err
+	}
+	return a.cache.load()
 }
 
 // updateCache writes new values to the disk cache. If the cluster has denied access to the values,
@@ -352,7 +394,7 @@ func (a *Agent) updateFiles(set *values.Set) error {
 	for _, f := range a.files {
 		first := f.written == nil
 		changed, err := f.update(set)
-		if err != nil {
+		if f.failure = err; err != nil {
 			errs = append(errs, &fileError{f.Path, err})
 			continue
 		}

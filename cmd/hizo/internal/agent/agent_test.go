@@ -16,6 +16,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 	"weak"
@@ -431,6 +432,78 @@ func TestStartsWhileTheClusterIsUnreachable(t *testing.T) {
 	src.put(offline(set(5, "five", "a")))
 	await(t, "the cluster's word", holds(filepath.Join(dir, "pw"), "five"))
 	src.hears(t, "map[ml/db:5]")
+}
+
+// If the cluster responds but a lease is unavailable, the cache must not bring back old values.
+func TestPartialFetchReplacesTheCache(t *testing.T) {
+	dir := cacheDirs(t)
+	cfg := configure(t, dir, cached)
+	a, err := New(Options{Config: cfg, CA: []byte("ca"), Log: slog.New(slog.DiscardHandler)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	now := offline(set(2, "two", "b")).Only(func(variable string) bool { return variable == "PW" })
+	partial := &values.PartialError{Set: now, Err: &client.Error{Reason: hizov1.ReasonTarget}}
+	if _, _, err := a.loadCache(partial); err == nil {
+		t.Error("the first start is partial")
+	}
+	if err := a.updateCache(offline(set(1, "one", "a"))); err != nil {
+		t.Fatal(err)
+	}
+	for _, failure := range []error{partial, errAway} {
+		a.source = newSource(nil, failure)
+		got, _, err := a.fetchInitial(t.Context())
+		if err != nil || len(got.Changed(now)) > 0 {
+			t.Errorf("%T: starts with %+v, %v", failure, got, err)
+		}
+	}
+}
+
+// On a full disk, the agent serves its socket, and starts its command once the files are written.
+func TestStartsOnAFullDisk(t *testing.T) {
+	retryAfter(t, time.Millisecond)
+	replace := replaceFile
+	t.Cleanup(func() { replaceFile = replace })
+	for _, tt := range []struct {
+		failure        unix.Errno
+		socket, starts bool
+	}{{unix.ENOSPC, true, true}, {unix.EDQUOT, true, true}, {unix.EACCES, true, false}, {unix.ENOSPC, false, false}} {
+		t.Run("", func(t *testing.T) {
+			var hasSpace atomic.Bool
+			var attempts atomic.Int32
+			replaceFile = func(path string, fill func(*os.File) error) error {
+				if attempts.Add(1); !hasSpace.Load() {
+					return &os.PathError{Op: "write", Path: path, Err: tt.failure}
+				}
+				return replace(path, fill)
+			}
+			dir := t.TempDir()
+			text := variables + `files: [{path: pw, template: '{{variable "PW"}}'}]
+command: {argv: [/bin/sh, -c, 'test -s ` + dir + `/pw && exit 7']}
+`
+			if tt.socket {
+				text += fmt.Sprintf("socket: {path: s, allow: [{user: '%d', variables: ['*']}]}", os.Getuid())
+			}
+			r := run(t, configure(t, dir, text), newSource(set(1, "one", "a"), nil))
+			await(t, "retries or the exit", func() bool { return attempts.Load() > 6 || len(r.code) > 0 })
+			if exited := len(r.code) > 0; exited == tt.starts {
+				t.Fatalf("%+v: exited: %t", tt, exited)
+			}
+			if !tt.starts {
+				if <-r.code; !errors.Is(r.err, tt.failure) {
+					t.Errorf("got %v", r.err)
+				}
+				return
+			}
+			if code, _ := ask(t, filepath.Join(dir, "s"), "/v1/values/PW"); code != 200 {
+				t.Errorf("the socket responds with %d", code)
+			}
+			hasSpace.Store(true)
+			if code := <-r.code; code != 7 {
+				t.Errorf("exit code %d, %v", code, r.err)
+			}
+		})
+	}
 }
 
 // The agent falls back to its cache only if the cluster is unreachable, not if the cluster denies

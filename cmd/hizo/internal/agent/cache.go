@@ -39,7 +39,7 @@ const (
 // cache keeps the newest values on disk, encrypted.
 type cache struct {
 	CacheConfig
-	key   []byte
+	key   []byte // nil while the disk is too full to create the key file
 	scope []byte
 	now   func() time.Time
 }
@@ -87,7 +87,7 @@ var (
 // openCache reads the key file, or creates it if it is missing.
 func openCache(cfg CacheConfig, job values.Job, ca []byte) (*cache, error) {
 	key, err := cacheKey(cfg.KeyFile)
-	if err != nil {
+	if err != nil && !isDiskFull(err) {
 		return nil, fmt.Errorf("cache: key: %w", err)
 	}
 	// Compute the cache's scope, a hash that binds the cache to this configuration. It covers the
@@ -112,8 +112,9 @@ func cacheKey(path string) ([]byte, error) {
 		_, err = f.WriteString(hex.EncodeToString(key) + "\n")
 		if err = errors.Join(err, f.Sync(), f.Close()); err != nil {
 			_ = os.Remove(path) // an incomplete key would stop the next start too
+			return nil, err
 		}
-		return key, err
+		return key, nil
 	}
 	if !errors.Is(err, fs.ErrExist) {
 		return nil, err
@@ -149,6 +150,12 @@ func (c *cache) store(set *values.Set) error {
 	if most <= 0 {
 		return c.drop()
 	}
+	if c.key == nil {
+		var err error
+		if c.key, err = cacheKey(c.KeyFile); err != nil {
+			return errors.Join(err, c.drop())
+		}
+	}
 	now := c.now()
 	s := stored{Fetched: now.Unix(), Expires: now.Add(most).Unix()}
 	for _, v := range set.Values {
@@ -174,6 +181,9 @@ func (c *cache) store(set *values.Set) error {
 
 // load returns the cached values and the time until which they may be used.
 func (c *cache) load() (*values.Set, time.Time, error) {
+	if c.key == nil {
+		return nil, time.Time{}, errNoCache
+	}
 	f, err := os.Open(c.File)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, time.Time{}, errNoCache

@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -13,11 +14,12 @@ import (
 	"slices"
 	"strings"
 	"syscall"
+	"time"
 
+	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/name"
 	"github.com/hizo/hizo/cmd/hizo/internal/broker"
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
-	"github.com/hizo/hizo/cmd/internal/atomicfile"
 )
 
 // ConnectConfig configures a local listener of the credential proxy. Jobs connect to the listener,
@@ -100,25 +102,70 @@ type listeningSource struct {
 	values.Source
 	broker  *broker.Broker
 	log     *slog.Logger
-	pending []ConnectConfig
+	pending []ConnectConfig // listeners that are not open yet
+	failure error           // the first error of the last attempt to open them
 }
 
+// Fetch implements values.Source. A listener that cannot be opened makes the result partial.
 func (s *listeningSource) Fetch(ctx context.Context) (*values.Set, error) {
-	for len(s.pending) > 0 {
-		c := s.pending[0]
+	s.failure = nil
+	for i := 0; i < len(s.pending); {
+		c := s.pending[i]
 		at, err := s.broker.Listen(ctx, c.upstream, broker.Listener{
 			Open: c.open, Admit: c.admit, Pass: c.earlierPass(),
 		})
-		if err != nil {
+		if values.IsDenial(err) || client.IsOutage(err) && !values.IsSourceOutage(err) {
 			return nil, err
 		}
-		s.pending = s.pending[1:]
-		if err := c.publish(at); err != nil {
+		if err != nil {
+			s.failure, i = cmp.Or(s.failure, err), i+1
+			continue
+		}
+		s.pending = slices.Concat(s.pending[:i], s.pending[i+1:])
+		if err := s.announce(ctx, c, at); err != nil {
 			return nil, fmt.Errorf("connect: env_file: %w", err)
 		}
-		s.log.Info("the broker is ready", slog.String("upstream", c.Upstream), slog.String("listen", c.Listen))
 	}
-	return s.Source.Fetch(ctx)
+	set, err := s.Source.Fetch(ctx)
+	if err == nil && s.failure != nil {
+		return nil, &values.PartialError{Set: set, Err: s.failure}
+	}
+	return set, err
+}
+
+// announce writes a listener's env_file, and logs that the listener is ready. If the disk is full,
+// it retries in the background.
+func (s *listeningSource) announce(ctx context.Context, c ConnectConfig, at broker.Endpoint) error {
+	publish := func() error {
+		err := c.publish(at)
+		if err == nil {
+			s.log.Info("the broker is ready", slog.String("upstream", c.Upstream), slog.String("listen", c.Listen))
+		}
+		return err
+	}
+	err := publish()
+	if !isDiskFull(err) {
+		return err
+	}
+	s.log.Error("cannot write env_file: retrying", slog.Any("error", err))
+	go func() {
+		for values.Sleep(ctx, time.Second) {
+			if publish() == nil {
+				return
+			}
+		}
+	}()
+	return nil
+}
+
+// Resolve is the values.Cluster.Broker of the agent's source. It fails while a configured listener
+// of the upstream is not open, because the broker would open a different listener in its place.
+func (a *Agent) Resolve(ctx context.Context, ref name.ConnectReference) (string, error) {
+	s := a.listeners
+	if slices.ContainsFunc(s.pending, func(c ConnectConfig) bool { return c.upstream == ref.Upstream }) {
+		return "", s.failure
+	}
+	return s.broker.Resolve(ctx, ref)
 }
 
 func (c *ConnectConfig) open(socket string) (net.Listener, error) {
@@ -183,7 +230,7 @@ func (c *ConnectConfig) publish(at broker.Endpoint) error {
 	if err := makeOpenDir(filepath.Dir(c.EnvFile)); err != nil {
 		return err
 	}
-	return atomicfile.Replace(c.EnvFile, func(f *os.File) error {
+	return replaceFile(c.EnvFile, func(f *os.File) error {
 		_, err := f.WriteString(at.Script())
 		return errors.Join(err, f.Chmod(c.mode()))
 	})

@@ -28,6 +28,7 @@ type file struct {
 	FileConfig
 	environ []string    // environment of the reload command
 	written *values.Set // digests of the values in the file; empty after its removal, nil at startup
+	failure error       // why the last update failed, or nil
 
 	reloadDue    bool // whether the file has changed since its last reload began
 	reloadFailed bool // whether the last reload failed; the next update makes it due again
@@ -74,13 +75,21 @@ func (f *file) lacksValue(set *values.Set) bool {
 	})
 }
 
+// replaceFile writes a file atomically. Tests change it to simulate a full disk.
+var replaceFile = atomicfile.Replace
+
+// isDiskFull reports whether a write has failed for lack of space or quota.
+func isDiskFull(err error) bool {
+	return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT)
+}
+
 // replace writes the file atomically. It does nothing if the file already has the right content,
 // mode and owner.
 func (f *file) replace(content []byte) (changed bool, err error) {
 	if f.isUpToDate(content) {
 		return false, nil
 	}
-	err = atomicfile.Replace(f.Path, func(tmp *os.File) error {
+	err = replaceFile(f.Path, func(tmp *os.File) error {
 		if f.uid >= 0 || f.gid >= 0 {
 			if err := tmp.Chown(f.uid, f.gid); err != nil {
 				return err

@@ -163,7 +163,7 @@ func (s *supervision) start(set *values.Set) error {
 // values that triggered the restart.
 func (s *supervision) startAgain() error {
 	newest, set := s.pending, s.pending
-	if s.checked != nil && s.checked != newest && s.Job.Check(newest) != nil {
+	if s.checked != nil && s.checked != newest && s.check(newest) != nil {
 		set = s.checked
 	}
 	s.checked = nil
@@ -175,6 +175,17 @@ func (s *supervision) startAgain() error {
 		s.changed(newest)
 	}
 	return nil
+}
+
+// check returns an error if the command must not be restarted with these values. That includes the
+// case that it would lose a variable only because the variable's source has failed.
+func (s *supervision) check(set *values.Set) error {
+	for _, name := range set.Unavailable {
+		if _, ok := s.applied.Get(name); ok {
+			return fmt.Errorf("no value for %s", name)
+		}
+	}
+	return s.Job.Check(set)
 }
 
 // recordUse records the digests of the values that the command now uses.
@@ -242,7 +253,7 @@ func (s *supervision) applyPending(ctx context.Context) {
 	digests := set.Digests()
 	names := strings.Join(digests.Changed(s.applied), ", ")
 	if s.OnChange.Kind == Restart {
-		if err := s.Job.Check(set); err != nil { // keep the running command, rather than have none
+		if err := s.check(set); err != nil { // keep the running command, rather than have none
 			if s.splay = time.After(time.Second); s.postponed != err.Error() {
 				s.Note("hizo: changed: %s: the command cannot be restarted yet (%v): retrying", names, err)
 			}

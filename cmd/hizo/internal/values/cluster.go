@@ -1,14 +1,16 @@
 package values
 
 import (
+	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/hizo/hizo/api/client"
+	"github.com/hizo/hizo/api/client/leases"
 	"github.com/hizo/hizo/api/inject"
 	"github.com/hizo/hizo/api/name"
 	"github.com/hizo/hizo/crypto/secret"
@@ -37,8 +39,11 @@ type Cluster struct {
 	offline time.Duration
 	fetched bool // whether the cluster has ever returned the values
 	warned  []string
-	sources []string // NAME=SOURCE of the pipeline's variables, as of the last successful Fetch
-	stream  *stream  // open watches, or nil if nothing is watched
+	stream  *stream // open watches, or nil if nothing is watched
+	// following is true once Await was called, which means that the job is running.
+	following bool
+	// credentials holds copies of the leased values, for use while a lease cannot be replaced.
+	credentials map[name.LeaseReference]secret.Bytes
 
 	// Only the goroutine that calls the Uses method may access these fields.
 	consumer *client.Consumer
@@ -82,6 +87,7 @@ func (c *Cluster) Fetch(ctx context.Context) (*Set, error) {
 	set, err := c.fetch(ctx)
 	if IsDenial(err) {
 		c.stopWatching()
+		c.setCredentials(nil)
 		c.cluster.DiscardToken(err)
 	}
 	return set, err
@@ -101,18 +107,30 @@ func withRelogin(cluster *client.Client, call func() error) error {
 	return rejection
 }
 
-// errWithdrawn means that a pipeline has lost a variable since the last successful Fetch.
-var errWithdrawn = errors.New("a variable was removed from the pipeline, and the other values cannot be fetched")
+// setCredentials replaces c.credentials, and wipes the old ones.
+func (c *Cluster) setCredentials(credentials map[name.LeaseReference]secret.Bytes) {
+	for _, v := range c.credentials {
+		v.Wipe()
+	}
+	c.credentials = credentials
+}
+
+// leaseWait is how long a Fetch of a running job waits for new leases. It limits how long a
+// database that does not respond can delay the other values. It is shorter than confirmTimeout.
+const leaseWait = 3 * time.Second
+
+// resolver is the state of one Fetch while it resolves the variables.
+type resolver struct {
+	*Cluster
+	deadline time.Time // when to stop waiting for new leases, if the job is running
+	// roles holds the lease of each role, or the failure to get one. Each role is requested once,
+	// so that a user name and its password come from the same lease.
+	roles   map[name.LeaseRole]func() (*leases.Set, error)
+	used    map[name.LeaseReference]secret.Bytes // the next value of Cluster.credentials
+	failure error                                // the first failure of a source, other than a denial
+}
 
 func (c *Cluster) fetch(ctx context.Context) (*Set, error) {
-	set := &Set{}
-	ok := false
-	defer func() {
-		if !ok {
-			set.Wipe()
-		}
-	}()
-	c.have, c.pinned, c.leased = map[string]uint32{}, map[string]bool{}, false
 	request, at := c.job.request()
 	got := &inject.Values{}
 	var err error
@@ -135,61 +153,66 @@ func (c *Cluster) fetch(ctx context.Context) (*Set, error) {
 	}
 	c.fetched = true
 	defer got.Wipe() // the returned Set has its own copies of the values
-	c.offline, set.Offline = got.Offline, got.Offline
+	c.have, c.pinned, c.leased, c.offline = map[string]uint32{}, map[string]bool{}, false, got.Offline
 	for _, text := range got.Warnings {
 		if !slices.Contains(c.warned, text) {
 			c.note("warning: %s", text)
 		}
 	}
 	c.warned = got.Warnings
-	declared := got.Variables[len(request.Encrypted):]
-	sources := c.sourcesOf(declared)
-	if err = c.addWants(ctx, set, got, at); err == nil {
-		err = c.addPipeline(ctx, set, declared)
+	r := &resolver{
+		Cluster: c, deadline: time.Now().Add(leaseWait),
+		roles: map[name.LeaseRole]func() (*leases.Set, error){}, used: map[name.LeaseReference]secret.Bytes{},
 	}
-	if err != nil {
-		// The outage of a lease's server or an upstream must not hide that a variable is gone.
-		if slices.ContainsFunc(c.sources, func(s string) bool { return !slices.Contains(sources, s) }) {
-			err = fmt.Errorf("%w: %w", errWithdrawn, err)
-		}
-		return nil, err
+	set := &Set{Offline: got.Offline}
+	if err = r.addWants(ctx, set, got, at); err == nil {
+		err = r.addPipeline(ctx, set, got.Variables[len(request.Encrypted):])
 	}
-	if missing := c.missing(got.Missing); len(missing) > 0 {
-		return nil, &MissingError{Pipeline: got.Pipeline, Variables: missing}
+	c.setCredentials(r.used)
+	if missing := c.missing(got.Missing); err == nil && len(missing) > 0 {
+		err = &MissingError{Pipeline: got.Pipeline, Variables: missing}
 	}
-	ok, c.sources = true, sources
-	return set, nil
+	switch {
+	case err == nil && r.failure == nil:
+		return set, nil
+	// A job with only leases and upstreams makes no Inject call. For such a job, only the failure
+	// itself can show that the cluster has responded.
+	case err == nil && ctx.Err() == nil && (c.job.Injects() || IsSourceOutage(r.failure)):
+		return nil, &PartialError{Set: set, Err: r.failure}
+	}
+	set.Wipe()
+	return nil, cmp.Or(err, r.failure)
 }
 
-// sourcesOf returns NAME=SOURCE for each of a pipeline's variables that the job uses.
-func (c *Cluster) sourcesOf(declared []inject.Variable) (sources []string) {
-	for _, v := range declared {
-		if !c.wanted(v.Name) {
-			sources = append(sources, v.Name+"="+v.Source)
-		}
+// skip handles the result of resolving a variable. It returns err if that is a denial, which ends
+// the Fetch. After any other error it marks the variable as unavailable, and returns nil.
+func (r *resolver) skip(set *Set, variable string, err error) error {
+	if err == nil || IsDenial(err) {
+		return err
 	}
-	return sources
+	r.failure, set.Unavailable = cmp.Or(r.failure, err), append(set.Unavailable, variable)
+	return nil
 }
 
 // addWants adds the variables that the job defines itself. See Job.request for the `at` argument.
-func (c *Cluster) addWants(ctx context.Context, set *Set, got *inject.Values, at []int) error {
-	for i, w := range c.job.Wants {
+func (r *resolver) addWants(ctx context.Context, set *Set, got *inject.Values, at []int) error {
+	for i, w := range r.job.Wants {
 		var err error
 		switch {
 		case w.Ref != nil:
 			v := got.Values[at[i]]
-			c.add(set, w.Name, *w.Ref, v.Value, v.Version)
+			r.add(set, w.Name, *w.Ref, v.Value, v.Version)
 		case w.Composed != nil:
-			err = c.compose(ctx, set, w.Name, w.Composed, got.Values[at[i]:])
+			err = r.compose(ctx, set, w.Name, w.Composed, got.Values[at[i]:])
 		case w.Connect != nil:
-			err = c.connect(ctx, set, w.Name, *w.Connect)
+			err = r.connect(ctx, set, w.Name, *w.Connect)
 		case w.Encrypted != "":
 			v := got.Variables[at[i]]
 			set.Values = append(set.Values, Value{Name: w.Name, Bytes: v.Value.Clone(), Text: v.Source})
 		default:
-			err = c.lease(ctx, set, w.Name, *w.Lease)
+			err = r.lease(ctx, set, w.Name, *w.Lease)
 		}
-		if err != nil {
+		if err := r.skip(set, w.Name, err); err != nil {
 			return err
 		}
 	}
@@ -207,35 +230,38 @@ func (c *Cluster) wanted(variable string) bool {
 }
 
 // addPipeline adds the pipeline's variables to set, except those that the job defines itself.
-func (c *Cluster) addPipeline(ctx context.Context, set *Set, variables []inject.Variable) error {
+func (r *resolver) addPipeline(ctx context.Context, set *Set, variables []inject.Variable) error {
 	for _, v := range variables {
-		if c.wanted(v.Name) {
+		if r.wanted(v.Name) {
 			continue
 		}
 		var err error
 		switch {
 		case v.Composition != nil:
-			err = c.compose(ctx, set, v.Name, v.Composition, v.Parts)
+			err = r.compose(ctx, set, v.Name, v.Composition, v.Parts)
 		case v.Connect:
 			var ref name.ConnectReference
 			if ref, err = name.ParseConnectReference(v.Source); err == nil {
-				err = c.connect(ctx, set, v.Name, ref)
+				err = r.connect(ctx, set, v.Name, ref)
 			}
 		case v.Lease:
 			var ref name.LeaseReference
 			if ref, err = name.ParseLeaseReference(v.Source); err == nil {
-				err = c.lease(ctx, set, v.Name, ref)
+				err = r.lease(ctx, set, v.Name, ref)
 			}
 		case name.IsReference(v.Source):
 			var ref name.Reference
 			if ref, err = name.ParseReference(v.Source); err == nil {
-				c.add(set, v.Name, ref, v.Value, v.Version)
+				r.add(set, v.Name, ref, v.Value, v.Version)
 			}
 		default:
 			set.Values = append(set.Values, Value{Name: v.Name, Bytes: v.Value.Clone(), Text: v.Source})
 		}
 		if err != nil {
-			return fmt.Errorf("variable %s of the pipeline: %w", v.Name, err)
+			err = fmt.Errorf("variable %s of the pipeline: %w", v.Name, err)
+		}
+		if err := r.skip(set, v.Name, err); err != nil {
+			return err
 		}
 	}
 	return nil
@@ -255,7 +281,7 @@ func (c *Cluster) add(set *Set, variable string, ref name.Reference, value secre
 
 // compose adds a variable whose value is built from several references. The `fields` slice must
 // begin with the fetched values of the secret references, in the order of the references.
-func (c *Cluster) compose(
+func (r *resolver) compose(
 	ctx context.Context, set *Set, variable string, text *name.Composition, fields []inject.Value,
 ) error {
 	var parts Set
@@ -263,9 +289,9 @@ func (c *Cluster) compose(
 	leased := false
 	for i, p := range text.Parts {
 		if p.Ref != nil {
-			c.add(&parts, variable, *p.Ref, fields[0].Value, fields[0].Version)
+			r.add(&parts, variable, *p.Ref, fields[0].Value, fields[0].Version)
 			fields = fields[1:]
-		} else if err := c.lease(ctx, &parts, variable, *p.Lease); err != nil {
+		} else if err := r.lease(ctx, &parts, variable, *p.Lease); err != nil {
 			parts.Wipe()
 			return err
 		}
@@ -293,12 +319,31 @@ func (c *Cluster) connect(ctx context.Context, set *Set, variable string, ref na
 	return err
 }
 
-func (c *Cluster) lease(ctx context.Context, set *Set, variable string, ref name.LeaseReference) error {
-	v, err := c.leases.credential(ctx, ref)
-	if err != nil {
-		return err
+// lease adds a field of a lease. If the lease cannot be replaced, it adds the previous value.
+func (r *resolver) lease(ctx context.Context, set *Set, variable string, ref name.LeaseReference) error {
+	role := ref.LeaseRole
+	if r.roles[role] == nil {
+		r.roles[role] = sync.OnceValues(func() (*leases.Set, error) {
+			if r.following {
+				return r.leases.getWithin(role, r.deadline)
+			}
+			return r.leases.Get(ctx, role)
+		})
 	}
-	set.Values = append(set.Values, Value{Name: variable, Bytes: v, Text: ref.String(), Leased: true})
-	c.leased = true
+	lease, err := r.roles[role]()
+	v, ok := r.credentials[ref]
+	switch {
+	case err == nil:
+		v, _ = lease.Value(ref)
+	case !ok || IsDenial(err):
+		return err
+	default:
+		r.failure = cmp.Or(r.failure, err)
+	}
+	if _, ok := r.used[ref]; !ok {
+		r.used[ref] = v.Clone()
+	}
+	set.Values = append(set.Values, Value{Name: variable, Bytes: v.Clone(), Text: ref.String(), Leased: true})
+	r.leased = true
 	return nil
 }

@@ -3,6 +3,7 @@ package values
 import (
 	"context"
 	"errors"
+	"fmt"
 	"maps"
 	"slices"
 	"sync"
@@ -12,7 +13,6 @@ import (
 	"github.com/hizo/hizo/api/client/leases"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/name"
-	"github.com/hizo/hizo/crypto/secret"
 )
 
 // Leases holds the leases (temporary credentials) of one `hizo run` command or agent. Each lease
@@ -26,8 +26,10 @@ type Leases struct {
 	note      func(format string, args ...any)
 	baseCtx   context.Context // context of the background renewals
 	end       context.CancelFunc
-	ended     chan struct{} // signaled when Drop discards a current lease
+	changed   chan struct{} // signaled when Drop discards a current lease, or a slow request ends
 	keeping   sync.WaitGroup
+	// requests holds the running request for a lease of each role. Only getWithin accesses it.
+	requests map[name.LeaseRole]chan error
 
 	mu   sync.Mutex
 	held map[name.LeaseRole]*leases.Set // the current lease of each role
@@ -42,29 +44,50 @@ func NewLeases(
 	cluster *client.Client, service hizov1.LeaseServiceClient, execution string, note func(format string, args ...any),
 ) *Leases {
 	l := &Leases{
-		cluster: cluster, service: service, execution: execution, note: note, ended: make(chan struct{}, 1),
+		cluster: cluster, service: service, execution: execution, note: note, changed: make(chan struct{}, 1),
 		held: map[name.LeaseRole]*leases.Set{}, lost: map[*leases.Set]bool{},
+		requests: map[name.LeaseRole]chan error{},
 	}
 	l.baseCtx, l.end = context.WithCancel(context.Background())
 	return l
 }
 
-// credential returns a field of a role's lease, issuing a lease if the role has none. The caller
-// owns the returned bytes.
-func (l *Leases) credential(ctx context.Context, ref name.LeaseReference) (secret.Bytes, error) {
-	set, err := l.Get(ctx, ref.LeaseRole)
-	if err != nil {
-		return secret.Bytes{}, err
+// getWithin is like Get, but fails if a new lease is not issued by the deadline. The request then
+// continues in the background and signals l.changed when it ends. The next call returns its result.
+func (l *Leases) getWithin(role name.LeaseRole, deadline time.Time) (*leases.Set, error) {
+	l.mu.Lock()
+	set := l.held[role]
+	l.mu.Unlock()
+	if set != nil {
+		delete(l.requests, role)
+		return set, nil
 	}
-	v, ok := set.Value(ref)
-	if !ok {
-		return secret.Bytes{}, errors.New("the lease has no such field")
+	result := l.requests[role]
+	if result == nil {
+		result = make(chan error, 1)
+		l.requests[role] = result
+		l.keeping.Go(func() {
+			_, err := l.Get(l.baseCtx, role)
+			result <- err
+			if !time.Now().Before(deadline) {
+				l.signal()
+			}
+		})
 	}
-	return v.Clone(), nil
+	select {
+	case err := <-result:
+		delete(l.requests, role)
+		if err != nil {
+			return nil, err
+		}
+		return l.getWithin(role, deadline)
+	case <-time.After(max(time.Until(deadline), time.Millisecond)): // prefer a result that is ready
+		return nil, fmt.Errorf("%s%s: the new lease has not been issued yet", name.LeaseScheme, role)
+	}
 }
 
 // Get returns the current lease of a role, issuing a lease if the role has none. It must not be
-// called concurrently.
+// called concurrently for the same role.
 func (l *Leases) Get(ctx context.Context, role name.LeaseRole) (*leases.Set, error) {
 	l.mu.Lock()
 	set := l.held[role]
@@ -136,15 +159,19 @@ func (l *Leases) Drop(role name.LeaseRole, set *leases.Set) {
 		return
 	}
 	delete(l.held, role)
+	l.signal()
+}
+
+func (l *Leases) signal() {
 	select {
-	case l.ended <- struct{}{}:
+	case l.changed <- struct{}{}:
 	default:
 	}
 }
 
 // dropDenied asks the cluster whether each current lease is still allowed, by renewing it. It drops
 // the leases that are denied, and wipes the credentials of all leases that are not current. It must
-// not be called concurrently with Get or with any use of the credentials.
+// not be called concurrently with any use of the credentials.
 func (l *Leases) dropDenied(ctx context.Context) {
 	l.mu.Lock()
 	held, all := maps.Clone(l.held), slices.Clone(l.all)

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/hizo/hizo/api/client"
+	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/crypto/secret"
 )
 
@@ -46,6 +47,27 @@ type Set struct {
 	// is set, Values is empty. The receiver must then stop serving the earlier values and discard
 	// its copies of them.
 	Denied error
+	// Unavailable names the variables that are not in Values because their source has failed (see
+	// PartialError).
+	Unavailable []string
+}
+
+// PartialError means that the cluster has responded, but the source of some variables has failed,
+// for example the database of a lease. A job must not start with such a result. A running job
+// should use Set, so that it gets the updates and revocations of its other variables.
+type PartialError struct {
+	// Set holds the current values. A lease that could not be replaced keeps its previous value.
+	Set *Set
+	Err error // the first failure; never a denial
+}
+
+func (e *PartialError) Error() string { return e.Err.Error() }
+func (e *PartialError) Unwrap() error { return e.Err }
+
+// IsSourceOutage reports whether the cluster has responded that one lease role or upstream is
+// unavailable, as opposed to the cluster itself.
+func IsSourceOutage(err error) bool {
+	return client.IsReason(err, hizov1.ReasonTarget) || client.IsReason(err, hizov1.ReasonLimit)
 }
 
 // Get returns the value of a variable.
@@ -68,7 +90,7 @@ func (s *Set) WithParts() (all []Value) {
 // Only returns the subset of values whose variables match the predicate. The subset shares its
 // bytes with s.
 func (s *Set) Only(some func(variable string) bool) *Set {
-	out := &Set{Offline: s.Offline, Denied: s.Denied}
+	out := &Set{Offline: s.Offline, Denied: s.Denied, Unavailable: s.Unavailable}
 	for _, v := range s.Values {
 		if some(v.Name) {
 			out.Values = append(out.Values, v)
@@ -133,7 +155,7 @@ func (s *Set) Wipe() {
 // Source provides the values of a job. One goroutine may call Fetch and Await while another calls
 // the Uses method.
 type Source interface {
-	// Fetch returns all values, or an error if one of them is missing.
+	// Fetch returns all values, or an error if one of them is missing (see PartialError).
 	Fetch(context.Context) (*Set, error)
 	// Await returns when the values may differ from those that Fetch returned last.
 	Await(context.Context) error
@@ -166,7 +188,7 @@ const confirmTimeout = 5 * time.Second
 // requires (MissingError).
 func IsDenial(err error) bool {
 	_, missing := errors.AsType[*MissingError](err)
-	return missing || errors.Is(err, errWithdrawn) || client.IsDenial(err)
+	return missing || client.IsDenial(err)
 }
 
 // Follow fetches the values whenever they may have changed and sends them on the returned channel,
@@ -174,8 +196,9 @@ func IsDenial(err error) bool {
 // happens immediately. Failed fetches are retried, and each distinct error is passed to the `note`
 // function once.
 //
-// After a denial (see IsDenial), Follow sends a Set whose Denied field holds the error. After any
-// other error it sends nothing, so the last Set stays in effect.
+// After a denial (see IsDenial), Follow sends a Set whose Denied field holds the error. After a
+// PartialError it sends that error's Set. After any other error it sends nothing, so the last Set
+// stays in effect.
 func Follow(ctx context.Context, src Source, due bool, note func(format string, args ...any)) <-chan *Set {
 	f := &follower{src: src, note: note, news: make(chan *Set, 1)}
 	go f.run(ctx, due)
@@ -194,11 +217,12 @@ type follower struct {
 func (f *follower) run(ctx context.Context, due bool) {
 	defer close(f.news)
 	pause, retried := retryFirst, time.Now()
+	var watchErr error
 	for {
-		var err error
 		if !due {
-			err = f.src.Await(ctx)
+			watchErr = f.src.Await(ctx)
 		}
+		err := watchErr
 		// Fetch the values even if the watch was denied. The job may still be allowed to read them,
 		// for example if its pipeline just no longer uses the watched secret.
 		if err == nil || IsDenial(err) {
@@ -221,16 +245,35 @@ func (f *follower) run(ctx context.Context, due bool) {
 			continue
 		}
 		if !f.denied {
-			f.report("hizo: changes of the values can't be followed (%v): the current values stay in use; retrying", err)
+			format := "hizo: changes of the values can't be followed (%v): the current values stay in use; retrying"
+			if _, partial := errors.AsType[*PartialError](err); partial {
+				format = "hizo: some values can't be updated (%v): the others are still updated; retrying"
+			}
+			f.report(format, err)
 		}
 		if time.Since(retried) > 2*pause {
 			pause = retryFirst
 		}
-		if !Sleep(ctx, pause) {
+		// A watch that has just failed, or that would be denied, must wait for the backoff too.
+		if watchErr = f.backOff(ctx, pause, watchErr == nil && !f.denied); ctx.Err() != nil {
 			return
 		}
 		pause, retried = min(2*pause, retryMax), time.Now()
 	}
+}
+
+// backOff waits before a retry. If `watch` is true, it returns early when the values change, or
+// when the cluster denies a watch. It returns that denial, or nil.
+func (f *follower) backOff(ctx context.Context, pause time.Duration, watch bool) error {
+	ctx, cancel := context.WithTimeout(ctx, pause)
+	defer cancel()
+	if watch {
+		if err := f.src.Await(ctx); err == nil || IsDenial(err) {
+			return err
+		}
+	}
+	<-ctx.Done()
+	return nil
 }
 
 // fetch fetches the values and sends the result on f.news. watchDenial is the error of a watch that
@@ -252,8 +295,12 @@ func (f *follower) fetch(ctx context.Context, watchDenial error) error {
 		}
 	}
 	<-done
+	partial, isPartial := errors.AsType[*PartialError](err)
+	if isPartial {
+		set = partial.Set
+	}
 	switch {
-	case err == nil:
+	case err == nil || isPartial:
 		f.denied = false
 		Replace(f.news, set)
 	case IsDenial(err):

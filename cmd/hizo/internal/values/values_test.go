@@ -1,6 +1,7 @@
 package values_test
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -171,6 +172,39 @@ func TestFollowAfterDeniedWatch(t *testing.T) {
 				t.Errorf("%s: the values did not come back", name)
 			}
 		})
+	}
+}
+
+// Changes and denials take effect at once during the backoff after a failed fetch.
+func TestFollowReadsWatchesDuringBackoff(t *testing.T) {
+	denial := &client.Error{Reason: hizov1.ReasonPermissionDenied, Message: "denied"}
+	outage := &client.Error{Reason: hizov1.ReasonTarget}
+	for _, failure := range []error{outage, &values.PartialError{Set: version(1), Err: outage}} {
+		for _, event := range []error{nil, denial} {
+			synctest.Test(t, func(t *testing.T) {
+				happens := time.Now().Add(10 * time.Minute)
+				src := &source{changed: make(chan error, 1), respond: func(int) (*values.Set, error) {
+					if time.Now().Before(happens) {
+						return nil, failure
+					}
+					return nil, cmp.Or(event, error(&values.PartialError{Set: version(2), Err: outage}))
+				}}
+				news := values.Follow(t.Context(), src, true, t.Logf)
+				time.Sleep(time.Until(happens))
+				synctest.Wait()
+				if src.fetches < 10 || src.fetches > 20 {
+					t.Errorf("%d fetches in ten minutes", src.fetches)
+				}
+				src.changed <- event
+				synctest.Wait()
+				if len(news) == 0 {
+					t.Fatalf("%T, %v: no news", failure, event)
+				}
+				if set := <-news; !errors.Is(set.Denied, event) || event == nil && set.Values[0].Version != 2 {
+					t.Errorf("%T, %v: got %+v", failure, event, set)
+				}
+			})
+		}
 	}
 }
 

@@ -39,6 +39,7 @@ type watchEvent struct {
 // Await implements Source. Every watch begins by reporting the current secret versions, so no
 // change between Fetch and the start of the watch is missed.
 func (c *Cluster) Await(ctx context.Context) error {
+	c.following = true
 	secrets := slices.AppendSeq(slices.Collect(maps.Keys(c.have)), maps.Keys(c.pinned))
 	slices.Sort(secrets)
 	secrets = slices.Compact(secrets)
@@ -47,7 +48,7 @@ func (c *Cluster) Await(ctx context.Context) error {
 	}
 	var changes chan watchEvent
 	var refetch <-chan time.Time
-	if !c.job.Empty() {
+	if c.fetched && !c.job.Empty() { // a watch must not log in before the first Fetch has done so
 		if c.stream == nil {
 			c.stream = c.open(secrets)
 		}
@@ -55,15 +56,15 @@ func (c *Cluster) Await(ctx context.Context) error {
 		// restarts that period.
 		changes, refetch = c.stream.changes, time.After(min(refetchEvery, cmp.Or(c.offline/2, refetchEvery)))
 	}
-	var ended <-chan struct{}
+	var leaseChanged <-chan struct{}
 	if c.leases != nil {
-		ended = c.leases.ended
+		leaseChanged = c.leases.changed
 	}
 	for {
 		select {
 		case <-ctx.Done():
 			return context.Cause(ctx)
-		case <-ended:
+		case <-leaseChanged:
 			return nil
 		case <-refetch:
 			return nil

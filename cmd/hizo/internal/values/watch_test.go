@@ -212,7 +212,7 @@ func TestDestroyedWhileNoWatchOpens(t *testing.T) {
 	}
 }
 
-// A job must not keep a variable that it has lost, just because it cannot fetch the others.
+// While one source has an outage, a fetch still returns the changes and revocations of the others.
 func TestFailedFetchDoesNotHideARevocation(t *testing.T) {
 	c, ctx := apitest.StartAny(t, apitest.Options{}), t.Context()
 	must := func(_ any, err error) {
@@ -231,25 +231,49 @@ func TestFailedFetchDoesNotHideARevocation(t *testing.T) {
 		{Name: "PW", Reference: "hizo://ml/a#A"},
 		{Name: "*", Reference: "hizo://ml/a#*"}, {Name: "*", Reference: "hizo://ml/b#*"},
 	}}))
-	want, err := values.ParseWant("API", "hizo-connect://ml/api")
-	must(nil, err)
-	src := values.NewCluster(values.Job{Pipeline: true, Wants: []values.Want{want}}, train.Client, t.Logf)
-	var outage error
-	src.Broker = func(context.Context, name.ConnectReference) (string, error) { return "address", outage }
-	expect := func(when string, denied bool) {
+	job := values.Job{Pipeline: true}
+	for _, variable := range []string{"api", "other"} {
+		want, err := values.ParseWant(variable, "hizo-connect://ml/"+variable)
+		must(nil, err)
+		job.Wants = append(job.Wants, want)
+	}
+	src := values.NewCluster(job, train.Client, t.Logf)
+	failures := map[string]error{
+		"ml/api": &client.Error{Reason: hizov1.ReasonTarget, Message: "the database is down"},
+	}
+	src.Broker = func(_ context.Context, ref name.ConnectReference) (string, error) {
+		return "address", failures[ref.Upstream.String()]
+	}
+	expect := func(want string) {
 		t.Helper()
-		if _, err := src.Fetch(ctx); err == nil || values.IsDenial(err) != denied {
-			t.Errorf("%s: %v", when, err)
+		set, err := src.Fetch(ctx)
+		got := fmt.Sprint(err)
+		if partial, ok := errors.AsType[*values.PartialError](err); ok {
+			got = fmt.Sprint(plain(partial.Set), partial.Set.Unavailable)
+		} else if values.IsDenial(err) {
+			got = "denied"
+		}
+		if set != nil || got != want {
+			t.Errorf("got %s, want %s; complete: %t", got, want, set != nil)
 		}
 	}
-	must(src.Fetch(ctx))
-	outage = &client.Error{Reason: hizov1.ReasonTarget, Message: "the database is down"}
-	c.Put("ml", "a", "A", "rotated")
-	expect("with a new version", false)
+	expect("map[A:x B:x PW:x other:address] [api]")
+	c.Put("ml", "a", "A", "new")
+	must(c.Engineer.Secrets().Destroy(ctx, &hizov1.ChangeVersionsRequest{Vault: "ml", Path: "a", Versions: []uint32{1}}))
+	expect("map[A:new B:x PW:new other:address] [api]")
 	must(pipelines.SetVariables(ctx, &hizov1.SetVariablesRequest{Vault: "ml", Name: "train", Unset: []string{"PW"}}))
-	expect("without a variable", true)
-	outage = nil
-	must(src.Fetch(ctx))
-	c.Put("ml", "b", "A", "x")
-	expect("with two fields of one name", true)
+	expect("map[A:new B:x other:address] [api]")
+	failures["ml/other"] = &client.Error{Reason: hizov1.ReasonPermissionDenied}
+	expect("denied")
+	delete(failures, "ml/other")
+	c.Put("ml", "b", "A", "x") // two fields of one name
+	expect("denied")
+}
+
+func plain(set *values.Set) map[string]string {
+	out := map[string]string{}
+	for _, v := range set.Values {
+		out[v.Name] = string(v.Bytes.Reveal())
+	}
+	return out
 }

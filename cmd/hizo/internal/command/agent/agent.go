@@ -77,7 +77,6 @@ func (c *Cmd) Run(s *cli.Session) error {
 	warn := func(format string, args ...any) { log.Warn(fmt.Sprintf(format, args...)) }
 	b, closeBroker := c.NewBroker(s, cl, cfg.Execution, "", warn)
 	defer closeBroker()
-	source.Broker = b.Resolve
 	if len(cfg.Connect) > 0 && exposed != nil {
 		warn("hostile code could get the credentials of the upstreams: %v", exposed)
 	}
@@ -88,6 +87,7 @@ func (c *Cmd) Run(s *cli.Session) error {
 	if err != nil {
 		return err
 	}
+	source.Broker = a.Resolve
 	keep, cancel := context.WithCancel(ctx)
 	defer cancel()
 	c.KeepAlive(keep, s, warn)

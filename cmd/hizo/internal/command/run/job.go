@@ -89,6 +89,12 @@ func (j *runJob) Update(set *values.Set) error {
 		if v.as != asFile {
 			continue
 		}
+		if slices.Contains(set.Unavailable, v.name) {
+			if err := j.dir.Remove(v.name); err != nil {
+				return err
+			}
+			continue
+		}
 		value, ok := set.Get(v.name)
 		if !ok {
 			return fmt.Errorf("no value for %s", v.name)
