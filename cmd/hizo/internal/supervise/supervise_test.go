@@ -404,3 +404,23 @@ func TestRestartWaitsUntilItCanSucceed(t *testing.T) {
 	x.line("term one uno")
 	x.line("run two due")
 }
+
+// A restart must not take a variable from the command because the variable's source has failed.
+func TestRestartWaitsForAnUnavailableVariable(t *testing.T) {
+	x := start(t, "plain", supervise.Config{OnChange: supervise.Reaction{Kind: supervise.Restart}})
+	x.line("run one uno")
+	partial := set(2, "two", "due").Only(func(variable string) bool { return variable != "PW" })
+	partial.Unavailable = []string{"PW"}
+	x.news <- partial
+	for x.noted("changed") == 0 {
+		time.Sleep(2 * time.Millisecond)
+	}
+	if x.noted("no value for PW") == 0 {
+		t.Fatal("the command is restarted without PW")
+	}
+	next := set(3, "three", "tre")
+	next.Unavailable = []string{"NEW"} // the command has never had this variable
+	x.news <- next
+	x.line("term one uno")
+	x.line("run three tre")
+}

@@ -127,6 +127,7 @@ type resolver struct {
 	// so that a user name and its password come from the same lease.
 	roles   map[name.LeaseRole]func() (*leases.Set, error)
 	used    map[name.LeaseReference]secret.Bytes // the next value of Cluster.credentials
+	issued  bool                                 // whether a leased value differs from the previous one
 	failure error                                // the first failure of a source, other than a denial
 }
 
@@ -175,9 +176,9 @@ func (c *Cluster) fetch(ctx context.Context) (*Set, error) {
 	switch {
 	case err == nil && r.failure == nil:
 		return set, nil
-	// A job with only leases and upstreams makes no Inject call. For such a job, only the failure
-	// itself can show that the cluster has responded.
-	case err == nil && ctx.Err() == nil && (c.job.Injects() || IsSourceOutage(r.failure)):
+	// A job with only leases and upstreams makes no Inject call. For such a job, a new lease or
+	// the failure itself must show that the cluster has responded.
+	case err == nil && ctx.Err() == nil && (c.job.Injects() || r.issued || IsSourceOutage(r.failure)):
 		return nil, &PartialError{Set: set, Err: r.failure}
 	}
 	set.Wipe()
@@ -334,7 +335,9 @@ func (r *resolver) lease(ctx context.Context, set *Set, variable string, ref nam
 	v, ok := r.credentials[ref]
 	switch {
 	case err == nil:
+		previous := v
 		v, _ = lease.Value(ref)
+		r.issued = r.issued || !v.Equal(previous)
 	case !ok || IsDenial(err):
 		return err
 	default:

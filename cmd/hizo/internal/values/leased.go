@@ -62,12 +62,13 @@ func (l *Leases) getWithin(role name.LeaseRole, deadline time.Time) (*leases.Set
 		delete(l.requests, role)
 		return set, nil
 	}
-	result := l.requests[role]
-	if result == nil {
+	result, earlier := l.requests[role]
+	if !earlier {
 		result = make(chan error, 1)
 		l.requests[role] = result
 		l.keeping.Go(func() {
-			_, err := l.Get(l.baseCtx, role)
+			var err error
+			set, err = l.Get(l.baseCtx, role)
 			result <- err
 			if !time.Now().Before(deadline) {
 				l.signal()
@@ -77,10 +78,10 @@ func (l *Leases) getWithin(role name.LeaseRole, deadline time.Time) (*leases.Set
 	select {
 	case err := <-result:
 		delete(l.requests, role)
-		if err != nil {
-			return nil, err
+		if earlier && err == nil { // that lease may have been dropped and wiped since
+			return l.getWithin(role, deadline)
 		}
-		return l.getWithin(role, deadline)
+		return set, err
 	case <-time.After(max(time.Until(deadline), time.Millisecond)): // prefer a result that is ready
 		return nil, fmt.Errorf("%s%s: the new lease has not been issued yet", name.LeaseScheme, role)
 	}
