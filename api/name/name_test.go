@@ -175,6 +175,7 @@ func TestPath(t *testing.T) {
 func TestField(t *testing.T) {
 	for _, s := range []string{
 		"password", "CA.crt", ".dockerconfigjson", "a-b", "_x", "0", strings.Repeat("f", MaxField),
+		// Vault 2.0.1 accepts Spring's lists and .NET's sections as keys (observed).
 		"kafka.servers[0]", "ConnectionStrings:Default",
 	} {
 		if got, err := Field(s); err != nil || got != s {

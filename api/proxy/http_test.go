@@ -208,6 +208,8 @@ func TestScrubbingTellsNothingAboutAGuess(t *testing.T) {
 	equal(t, "what arrives of a right and a wrong guess", passed(lead+canary[:5]), passed(lead+"wrong"))
 }
 
+// requests.post of 20 MB streams its body, so after a change of the key it gets 503. openai 3.76.1
+// repeats an upload on that status (observed).
 func TestStreamedBodyIsNotSentTwice(t *testing.T) {
 	options := startAPI(t, true, func(http.ResponseWriter, *http.Request) { t.Error("the request was repeated") })
 	b := startBroker(t, build(t, "http", options), login("job", "stale"), login("job", canary))

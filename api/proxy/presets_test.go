@@ -6,6 +6,8 @@ import (
 )
 
 // tools/connect/test_presets.py runs the clients. This test has the cases that need no client.
+// snapshot_download of huggingface_hub 2.8.0 requests a revision. MLflow 3.18.2 requests
+// logged-models in log_model, and metrics/get-history in get_metric_history (all observed).
 func TestPresets(t *testing.T) {
 	open := func(allow string) *httpAPI {
 		p, err := New("http", map[string]string{"url": "https://api.example", "allow": allow})
@@ -35,6 +37,12 @@ func TestPresets(t *testing.T) {
 			"POST /a/b.git/info/lfs/objects/batch, PUT /a/b.git/info/lfs/objects/0f/9, POST /a/b.git/info/lfs/verify, " +
 				"POST /a/b.git/info/lfs/locks/verify, GET /a/b/c/d.git/gitlab-lfs/objects/0f",
 			"POST /api/v1/users/a/tokens, GET /api/v4/personal_access_tokens, GET /a/b/settings",
+		},
+		{
+			"mlflow",
+			"POST /api/2.0/mlflow/logged-models, POST /api/2.0/mlflow/registered-models/create, " +
+				"POST /api/2.0/mlflow/model-versions/create, GET /api/2.0/mlflow/metrics/get-history",
+			"POST /api/2.0/mlflow/users/create, POST /api/2.0/mlflow/experiments/permissions/create",
 		},
 		{"openai", "GET /realtime, GET /v1/responses", "POST /realtime/client_secrets, POST /v1/realtime/sessions"},
 	} {

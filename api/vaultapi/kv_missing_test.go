@@ -31,7 +31,8 @@ func testOnlySecretsAreMissing(t *testing.T, _ *apitest.Cluster, alice caller) {
 	}
 }
 
-// Clients of a KV version 1 mount, and of a mount with a slash, get the responses of Vault 2.0.1.
+// Clients of a KV version 1 mount, and of a mount with a slash (tellerops/teller#277), get the
+// responses of Vault 2.0.1. It accepts Spring's lists and .NET's sections as keys (observed).
 func testOtherMounts(_ *testing.T, c *apitest.Cluster, alice caller) {
 	c.Vault("team")
 	c.Put("team", "db", "password", "other")
@@ -41,7 +42,7 @@ func testOtherMounts(_ *testing.T, c *apitest.Cluster, alice caller) {
 	alice.want("GET team/kv/db", 200, `"data":`+data)
 	alice.want("LIST team/kv/metadata", 200, `{"keys":["db"]}`)
 	alice.want("LIST team/", 200, `{"keys":["db","kv/"]}`)
-	alice.want("GET sys/internal/ui/mounts/team/kv", 200, `"path":"team/kv/"`)
+	alice.with("X-Vault-Request", "true").want("GET sys/internal/ui/mounts/team/kv", 200, `"path":"team/kv/"`)
 	alice.want("GET sys/internal/ui/mounts/team/kv/db", 200, `"path":"team/"`)
 	alice.want(`PUT team/kv/db {"password":"b"}`, 405, "version 2")
 	alice.want("DELETE team/kv/data/db", 204)
@@ -60,14 +61,18 @@ func testAmbiguousPaths(_ *testing.T, c *apitest.Cluster, alice caller) {
 		c.Put("two", path, "path", path)
 	}
 	const lookup = "GET sys/internal/ui/mounts/two/"
-	alice.with("X-Vault-Request", "true").want(lookup+"kv", 200, `"path":"two/kv/"`)
-	alice.want(lookup+"m", 200, `"path":"two/m/"`)
-	alice.want(lookup+"x/data/db", 200, `"path":"two/x/"`)
+	cli := alice.with("X-Vault-Request", "true")
+	cli.want(lookup+"kv", 200, `"path":"two/kv/"`)
+	cli.want(lookup+"m", 200, `"path":"two/m/"`)
+	alice.want(lookup+"m", 200, `"path":"two/"`)
+	cli.want(lookup+"x/data/db", 200, `"path":"two/x/"`)
 	for _, line := range []string{
-		lookup + "x/data", "GET two/x/data/db", "GET two/m/metadata", "LIST two/x/metadata", "DELETE two/m/data",
+		lookup + "x/data", lookup + "absent/data", lookup + "data/absent", "GET two/x/data/metadata/db",
+		`PUT two/a/data/b/data/c {"data":{"a":"b"}}`,
+		"GET two/x/data/db", "GET two/m/metadata", "LIST two/x/metadata", "DELETE two/m/data",
 		`PUT two/x/data/db {"data":{"a":"b"}}`, `PUT two/m/destroy {"versions":[1]}`, "DELETE two/m/metadata",
 	} {
-		alice.want(line, 400, "ambiguous")
+		cli.want(line, 400, "ambiguous", "-mount=two")
 	}
 	// This caller cannot see whether the other secret exists, and must not learn it.
 	narrow := alice.as(c.User("carol", "SecurityEngineer").Token)

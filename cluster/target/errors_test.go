@@ -54,3 +54,16 @@ func TestVisitAllSurvivesAPanic(t *testing.T) {
 		t.Errorf("got %v", errs)
 	}
 }
+
+// Valkey 9.1.0 has the ACL commands of Redis, and SeaweedFS 4.18 has the IAM API of AWS (both
+// observed; see make e2e SUITE=servers). Their users look for a kind of that name.
+func TestUnknownKindNamesTheCompatibleOne(t *testing.T) {
+	kinds := map[string]bool{"redis": true, "s3": true}
+	for unknown, want := range map[string]string{
+		"valkey": "; for valkey, use redis", "SeaweedFS": "; for SeaweedFS, use s3", "postgres": "", "mongodb": "",
+	} {
+		if got := ListKinds(unknown, kinds); got != "supported kinds: redis, s3"+want {
+			t.Errorf("%s: %s", unknown, got)
+		}
+	}
+}

@@ -6,8 +6,12 @@ from cluster import AGENT, AGENT_LOGS, CA, DIR, TOKEN, agent, dev, follower, hiz
 
 JAVA = ["java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"]
 TRUST = [f"-Djavax.net.ssl.trustStore={DIR}/trust.p12", "-Djavax.net.ssl.trustStorePassword=changeit"]
-# The contexts orders/prod and application do not exist, and Spring asks for them all the same.
-SECRETS = {"spring/orders": {"db.password": "s3cret", "kafka.servers[0]": "k0"}, "spring/kv/mail": {"smtp": "m", "data": "d"}}
+# The context application does not exist, and Spring asks for it all the same. If the mount lookup returns a secret's own
+# path, Spring Vault 4.1.2 takes its field "data" for the whole secret (KeyValueDelegate). orders is also a folder.
+SECRETS = {
+    "spring/orders": {"db.password": "s3cret", "kafka.servers[0]": "k0", "data": "d"}, "spring/orders/prod": {"stage": "p"},
+    "spring/kv/mail": {"smtp": "m", "data": "d"}, "spring/kv/data/mail": {"relay": "r"},
+}
 PROPERTIES = {key: value for secret in SECRETS.values() for key, value in secret.items()}
 
 
@@ -31,7 +35,7 @@ class Spring(unittest.TestCase):
         return run(
             *JAVA, *TRUST, *(f"-Dspring.cloud.vault.{key}={value}" for key, value in settings.items()),
             "-Dspring.application.name=orders", "-Dspring.profiles.active=prod",
-            "-Dspring.config.import=vault://,vault://spring/kv/mail", "Spring", *PROPERTIES)
+            "-Dspring.config.import=vault://,vault://spring/kv/mail,vault://spring/kv/data/mail", "Spring", *PROPERTIES)
 
     def check(self, printed):
         for key, value in PROPERTIES.items():

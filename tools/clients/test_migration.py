@@ -74,12 +74,13 @@ class Migration(unittest.TestCase):
         self.vault.write_data("new/data/db", data={"data": {"name": "new/db"}})
         self.vault.write_data("new/config", data={"max_versions": 3})
         rows = re.findall(r"(?m)^(skip|change) +(?:clients of )?(.*?)  +(.*)", self.shell("hizo secret import --from vault"))
-        told = {what: note for _, what, note in rows}
+        told = {what: " ".join(note for _, other, note in rows if other == what) for _, what, _ in rows}
         for what, note in {
             "old/": "write with version 2", "old/data/x": "at old/data/data/x", "old/config": "at old/data/config",
             "old/x": "old/data/x would get it", "new/": "version numbers differ", "settings of new/": "max_versions",
             "all/v2/": "the mount is all", "all/metadata/": "put metadata/ before", "Upper/db": 'import VAULT "Upper/"',
             "new/a@b": 'import new/PATH "new/a@b"', "all/v2/x": "because of all/v2/data/x",
+            "all/v2/a/data/b": "put v2/ before", "all/deep/er/": "pass -mount=all",
         }.items():
             self.assertIn(note, told.get(what, ""), rows)
 
@@ -96,7 +97,8 @@ class Migration(unittest.TestCase):
                     api_path = f"/v1/{mount}/{'data/' * (version - 1)}{path}"
                     want = self.vault.adapter.get(api_path)["data"]
                     got = requests.get(url + api_path, headers=headers | {"X-Vault-Token": TOKEN}, verify=CA)
-                    if f"{mount}/{path}" in told or mount == "all/metadata":
+                    # Below a mount with a slash, data/x is rejected only in metadata requests.
+                    if f"{mount}/{path}" in told and (version, path) != (2, "data/x") or mount in ("all/metadata", "Upper"):
                         self.assertNotEqual(got.status_code, 200, api_path)
                         continue
                     data, same = got.json().get("data"), same + 1
@@ -107,7 +109,7 @@ class Migration(unittest.TestCase):
                 "read -field=name old/db": "old/db", "kv get -mount=all/mistyped db": "No value found",
             }.items():
                 self.assertIn(shows, self.shell(f"VAULT_ADDR={url} VAULT_CACERT={CA} VAULT_TOKEN={TOKEN} vault {command} || true"))
-        self.assertEqual(same, 58)
+        self.assertEqual(same, 50)
 
         self.assertRegex(self.shell("hizo secret import upper Upper/ --from vault"), "clients of Upper/ +replace this prefix with upper/")
         self.assertIn("unset VAULT_NAMESPACE", self.shell("VAULT_NAMESPACE=team hizo secret import new --from vault"))

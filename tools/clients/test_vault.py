@@ -38,7 +38,7 @@ class Vault(unittest.TestCase):
         """The Vault 2.0.1 CLI looks up -mount as it looks up a secret, and appends its argument to the result."""
         hizo("vault create two")
         share("two")
-        for i, path in enumerate(["kv", "kv/db", "db", "leaf", "x/db", "x/data/db"]):
+        for i, path in enumerate(["kv", "kv/db", "db", "leaf", "x/db", "x/data/db", "y/db", "z/data", "z/db"]):
             store(f"two/{path}", {"path": path})
             hizo(f"pipeline env set ml/train TWO_{i}=hizo://two/{path}#path")
         for url in follower(), agent(denied_as_missing=True):
@@ -46,6 +46,9 @@ class Vault(unittest.TestCase):
                 "kv get -field=path -mount=two/kv db": "^kv/db$", "kv get -field=path two/kv": "^kv$",
                 "kv get -mount=two/leaf db": "No value found", "kv get -mount=two/x/data db": "ambiguous",
                 "read two/x/data/db": "ambiguous", "kv get -field=path -mount=two x/data/db": "^x/data/db$",
+                "kv get -mount=two/y/data db": "ambiguous", "kv get -mount=two/z/data db": "ambiguous",
+                "kv get -mount=two/data db": "ambiguous", "kv get -mount=two/data/absent db": "ambiguous",
+                "kv get -field=path two/x/data/db": "^x/data/db$", "kv get -field=path -mount=two z/data": "^z/data$",
                 "read two/kv/config": "unsupported", "read two/database/creds/ro": "unsupported",
             }.items():
                 with self.subTest(command):

@@ -206,7 +206,7 @@ def test_ssrf_checks_hold(site, proxies):
 
 
 def test_jobs_reach_their_listeners_directly(cluster, api, proxies, tmp_path):
-    """With http_proxy, curl and requests send GET http://127.0.0.1:PORT/PASS/... to the proxy (Infisical/agent-vault#315)."""
+    """With http_proxy, curl 7.88 and requests 2.34 send the pass to the proxy in the URL (Infisical/agent-vault#315)."""
     upstream, proxy = api.upstream("/v1", "GET /**"), proxies["HTTP_PROXY"]
     python = shlex.join([sys.executable, "-c", "import requests, sys; print(requests.get(sys.argv[1]).text)"])
     script = f'curl -s "$URL/a"; {python} "$URL/a"; echo "$no_proxy $NO_PROXY"'

@@ -26,6 +26,18 @@ func isKind(segment string) bool {
 	}, segment)
 }
 
+// without returns the path that consists of all segments except the one at index i.
+func without(segments []string, i int) string {
+	return strings.Join(slices.Concat(segments[:i], segments[i+1:]), "/")
+}
+
+// ambiguous returns the error for a path in which the end of the mount is not certain.
+func ambiguous(vault string) *Error {
+	return Invalid("the path is ambiguous, because a segment such as data or metadata can be part of the mount, "+
+		"part of the secret's path, or an endpoint of KV version 2: use version 2 with the mount %s, "+
+		"as in `vault kv get -mount=%[1]s PATH`", vault)
+}
+
 // KV splits a KV API path into the vault, the kind of endpoint and the secret's path. The first
 // segment that names an endpoint of KV version 2 ends the mount:
 //
@@ -37,14 +49,24 @@ func isKind(segment string) bool {
 //
 // The secret's path is empty only for "config", and when the whole vault is listed. A read of a
 // path that no secret can have returns NotFound, together with the vault and the kind.
+//
+// If the mount is a folder, and a later segment could end it too, the path is ambiguous:
+// team/a/data/b/data/c names a/b/data/c and a/data/b/c. KV then returns a 400 error.
 func (r Request) KV() (vault, kind, path string, err error) {
 	segments := strings.Split(r.Path, "/")
 	vault, segments = segments[0], segments[1:]
+	twoMounts := false
 	switch i := slices.IndexFunc(segments, isKind); {
 	case i != 0 && (vault == "sys" || vault == "auth"):
 		return "", "", "", NoRoute()
 	case i >= 0:
 		kind = segments[i]
+		// In team/a/data/data/c, either segment leaves the same path.
+		after := segments[i:]
+		for len(after) > 0 && after[0] == kind {
+			after = after[1:]
+		}
+		twoMounts = i > 0 && slices.ContainsFunc(after, isKind)
 		segments = slices.Delete(segments, i, i+1)
 	case r.Path == vault+"/config" && r.Verb != MethodList:
 		kind, segments = "config", nil
@@ -53,6 +75,9 @@ func (r Request) KV() (vault, kind, path string, err error) {
 	}
 	if _, err := name.Vault(vault); err != nil {
 		return "", "", "", Invalid("%v", err)
+	}
+	if twoMounts {
+		return "", "", "", ambiguous(vault)
 	}
 	path = strings.Join(segments, "/")
 	_, err = name.Path(path)
@@ -76,23 +101,15 @@ type Exists func(ctx context.Context, vault, path string) (bool, error)
 // means version 2, so that every secret stays reachable.
 func (r Request) CheckUnambiguous(ctx context.Context, isSecret, isFolder Exists) error {
 	vault, literal, _ := strings.Cut(r.Path, "/")
-	switch {
-	case slices.IndexFunc(strings.Split(literal, "/"), isKind) <= 0:
-		return nil
-	case r.Verb == MethodList:
-		return rejectExisting(ctx, vault, literal, isFolder)
-	}
-	return rejectExisting(ctx, vault, literal, isSecret)
-}
-
-// rejectExisting returns a 400 error if a path that contains the name of an endpoint exists.
-func rejectExisting(ctx context.Context, vault, path string, exists Exists) error {
-	if _, err := name.Path(path); err == nil {
-		if found, err := exists(ctx, vault, path); !found {
+	if _, err := name.Path(literal); err == nil && slices.IndexFunc(strings.Split(literal, "/"), isKind) > 0 {
+		exists := isSecret
+		if r.Verb == MethodList {
+			exists = isFolder
+		}
+		if found, err := exists(ctx, vault, literal); !found {
 			return err
 		}
-		return Invalid("%s/%s is ambiguous: it exists, and it contains the name of a KV version 2 endpoint; "+
-			"use version 2 with the mount %[1]s, as in `vault kv get -mount=%[1]s PATH`", vault, path)
+		return ambiguous(vault)
 	}
 	return nil
 }
@@ -126,38 +143,50 @@ func (r Request) Mount() (vault, path string, ok bool) {
 	return vault, path, ok
 }
 
-// MountLookup returns the response to a request to MountsPath.
+// MountLookup returns the response to a request to MountsPath. The mount is the vault, except for
+// clients that may be the CLI.
 //
 // `vault kv get -mount=team/kv db` looks up team/kv, and appends db to whichever mount it gets. The
 // mount team/ would make it read team/db. `vault kv get team/kv` sends the same lookup. Therefore
 // the CLI gets every path as a mount of its own, even if it is a secret, and everything that it
-// appends stays below that path. Other clients get the vault for a secret that is not also a
-// folder, because Spring Vault 4.1.2 misreads a field named "data" if the secret is its own mount.
+// appends stays below that path. Other clients must not get that: if a secret is its own mount,
+// Spring Vault 4.1.2 takes a field named "data" for the whole secret.
 //
-// A mount cannot contain the name of an endpoint, so it ends before that segment. If such a path is
-// a folder, the client may be using it as a mount, and the lookup fails with status 400.
-func (r Request) MountLookup(ctx context.Context, isSecret, isFolder Exists) (*Response, error) {
+// A path that contains the name of an endpoint cannot be its own mount; see mountOfSecret.
+func (r Request) MountLookup(ctx context.Context, isSecret, isFolder Exists) (resp *Response, err error) {
 	vault, path, _ := r.Mount()
-	folder := strings.Split(path, "/")
-	if i := slices.IndexFunc(folder, isKind); i >= 0 {
-		if err := rejectExisting(ctx, vault, path, isFolder); err != nil {
-			return nil, err
-		}
-		folder = folder[:i]
-	} else if _, err := name.Path(path); err == nil && !r.maybeCLI {
-		found, err := isSecret(ctx, vault, path)
-		if found {
-			if found, err = isFolder(ctx, vault, path); !found {
-				folder = nil
-			}
-		}
-		if err != nil {
+	mount, folder := Mount(vault), strings.Split(path, "/")
+	if path == "" || !r.maybeCLI {
+		folder = nil
+	} else if slices.ContainsFunc(folder, isKind) {
+		if folder, err = mountOfSecret(ctx, vault, path, isSecret, isFolder); err != nil {
 			return nil, err
 		}
 	}
-	mount := Mount(vault)
-	if path != "" && len(folder) > 0 {
-		mount["path"] = vault + "/" + strings.Join(folder, "/") + "/"
-	}
+	mount["path"] = strings.Join(slices.Concat([]string{vault}, folder), "/") + "/"
 	return &Response{Data: mount}, nil
+}
+
+// mountOfSecret returns the folder to report as the mount of a path that contains the name of an
+// endpoint. The mount ends before that segment, so a client that has used the whole path as -mount
+// would read another secret. The lookup therefore fails with status 400 unless the path names a
+// secret and no folder. The CLI names a secret literally, and templates use MOUNT/data/PATH. A path
+// that ends with the name of an endpoint always fails.
+func mountOfSecret(ctx context.Context, vault, path string, isSecret, isFolder Exists) (folder []string, err error) {
+	found := func(exists Exists, path string) (found bool) {
+		if _, invalid := name.Path(path); invalid == nil && err == nil {
+			found, err = exists(ctx, vault, path)
+		}
+		return found
+	}
+	segments := strings.Split(path, "/")
+	if i := slices.IndexFunc(segments, isKind); !isKind(segments[len(segments)-1]) && !found(isFolder, path) {
+		if found(isSecret, without(segments, i)) || found(isSecret, path) {
+			return segments[:i], nil
+		}
+	}
+	if err != nil {
+		return nil, err
+	}
+	return nil, ambiguous(vault)
 }

@@ -3,12 +3,16 @@ package wire
 import (
 	"net/http"
 	"net/url"
+	"regexp"
 	"strconv"
 	"strings"
 )
 
 // MethodList is the nonstandard HTTP method that Vault uses for listing.
 const MethodList = "LIST"
+
+// javaClient matches the User-Agent of the HTTP libraries that Spring Vault can use.
+var javaClient = regexp.MustCompile(`Java|Jetty|ReactorNetty`)
 
 // Request is a parsed request to Vault's HTTP API.
 type Request struct {
@@ -17,7 +21,9 @@ type Request struct {
 	Query url.Values
 	HTTP  *http.Request
 
-	maybeCLI bool // has the X-Vault-Request header, which the Vault and OpenBao CLIs always send
+	// maybeCLI is true if the request has the X-Vault-Request header, which the Vault and OpenBao
+	// CLIs always send, unless it comes from a javaClient.
+	maybeCLI bool
 }
 
 // Parse parses the method, the URL and the headers. It rejects paths that are not canonical, and
@@ -67,7 +73,7 @@ func Parse(r *http.Request) (Request, error) {
 				`the path must not contain "//", "." or "..", and only a list may end with a slash`)
 		}
 	}
-	maybeCLI := r.Header.Get("X-Vault-Request") != ""
+	maybeCLI := r.Header.Get("X-Vault-Request") != "" && !javaClient.MatchString(r.UserAgent())
 	return Request{Verb: verb, Path: path, Query: query, HTTP: r, maybeCLI: maybeCLI}, checkHeaders(r.Header)
 }
 

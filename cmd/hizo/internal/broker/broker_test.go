@@ -78,6 +78,8 @@ func testVersions(s *stage) {
 	s.awaitEnd(third)
 }
 
+// Optuna 5.1.0 reports a closed connection only as "AssertionError: Should not reach."
+// (optuna/study/_optimize.py), so the broker says that it has closed one.
 func testDrain(s *stage) {
 	s.cfg.Drain = time.Millisecond
 	idle, busy := must(s.connect()), must(s.connect())
@@ -235,7 +237,8 @@ func testMoved(s *stage) {
 	s.has(err, "has changed")
 }
 
-// Every response that contains the credential is reported to the user and in the audit log.
+// Every response that contains the credential is reported to the user and in the audit log. Silent
+// masking damages data, as in ansible/ansible#68400.
 func testWithheld(s *stage) {
 	notes := make(chan string, 100)
 	s.cfg.Note = func(format string, args ...any) { notes <- fmt.Sprintf(format, args...) }
@@ -294,6 +297,7 @@ func testPorts(s *stage) {
 // without a host (pydantic/pydantic#11023), and wandb 0.32 rejects a key of fewer than 40
 // characters. tools/connect/test_drivers.py gives the fields to real drivers.
 func testFields(s *stage) {
+	s.has(s.field("url"), "@127.0.0.1:") // before any other field has opened a port
 	dir, pass, address := s.field("socket"), s.field("pass"), "127.0.0.1:"+s.field("port")
 	s.equal(len(pass), 40)
 	for field, want := range map[string]string{
@@ -314,8 +318,9 @@ func testFields(s *stage) {
 	}
 }
 
-// A fixed port requires the pass. If another process has the port, the job must not start, or it
-// would send its pass and its data to that process.
+// uv 0.13.15 stores an index's port in uv.lock (observed), so a port can be fixed. It requires the
+// pass. If another process has the port, the job must not start, or it would send its pass and its
+// data to that process.
 func testFixedPort(s *stage) {
 	other := must(loopback(0)(""))
 	_, port, _ := net.SplitHostPort(other.Addr().String())

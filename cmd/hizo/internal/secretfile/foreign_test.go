@@ -74,7 +74,8 @@ func rejected(t *testing.T, path string, text []byte, want string) {
 	}
 }
 
-// An encrypted file was once imported as values, like in jdx/mise#12331.
+// SOPS 3.13.1 keeps a file's format and replaces each value with ENC[…], so a reader can take the
+// ciphertext for the value (jdx/mise#12331). The variable `encrypted` lists the other tools.
 func TestEncryptedFilesAreRejected(t *testing.T) {
 	for file, c := range encrypted {
 		text, err := os.ReadFile("testdata/encrypted/" + file)

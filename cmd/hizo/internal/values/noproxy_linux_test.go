@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-// With HTTP_PROXY set, curl, requests and httpx send even a request for 127.0.0.1 to the proxy,
+// With HTTP_PROXY set, curl 7.88 and requests 2.34 send even a request for 127.0.0.1 to the proxy,
 // unless no_proxy or NO_PROXY lists that address (Infisical/agent-vault#315). The function and the
 // shell script must agree.
 func TestBypassProxy(t *testing.T) {

@@ -33,6 +33,9 @@ func (c *Changes) Add(what, how string) {
 // AddSecret adds the changes for a secret that is copied to `to`, where it gets the given version
 // number.
 func (c *Changes) AddSecret(s Secret, to name.Resource, version uint32) {
+	if kind, _ := resolve(to.String()); kind != wire.KindV1 && kind != "config" {
+		c.Add(s.Mount, "if a path has a segment such as data or metadata, pass -mount="+to.Vault+" to `vault kv`")
+	}
 	if s.Version == 0 {
 		c.Add(s.Mount, "KV version 1 serves only reads and lists: write with version 2; "+
 			"templates and `vault kv` detect version 2, and find KEY at data.KEY")
@@ -50,8 +53,12 @@ func (c *Changes) AddSecret(s Secret, to name.Resource, version uint32) {
 	}
 	if kind, _ := resolve(strings.TrimSuffix(s.Mount, "/")); kind == wire.KindV1 || kind == "config" {
 		c.Add(s.Mount, fmt.Sprintf("secrets keep their paths; for settings and in sys/mounts, the mount is %s", vault))
+		// A path with the name of an endpoint is ambiguous in at least one kind of request.
+		if kind, _ := resolve(s.Path); kind != wire.KindV1 {
+			c.Add(s.Path, fmt.Sprintf("use the mount %s, and put %s before the path", vault, folder))
+		}
 		// The secret team/kv/data/x makes the API path of team/kv/x ambiguous.
-		if endpoint, other := resolve(s.Path); strings.HasPrefix(s.Path, s.Mount+endpoint+"/") {
+		if endpoint, other := resolve(s.Path); endpoint != "" && strings.HasPrefix(s.Path, s.Mount+endpoint+"/") {
 			c.Add(other, fmt.Sprintf("because of %s, use the mount %s, and put %s before the path",
 				s.Path, vault, folder))
 		}
