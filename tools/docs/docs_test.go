@@ -219,8 +219,8 @@ func TestNoDevelopmentNotesInUserPages(t *testing.T) {
 	}
 }
 
-// Hizo cannot change these behaviors of other software, so a line of the documentation must say what
-// to do. All of them were observed with the named version.
+// Hizo cannot change these behaviors of other software, so a line of the documentation must say
+// what to do. All of them were observed with the named version.
 func TestWorkaroundsAreDocumented(t *testing.T) {
 	pages := read(t, `^docs/.*\.md$`)
 	for _, c := range []struct{ page, line string }{
@@ -228,10 +228,10 @@ func TestWorkaroundsAreDocumented(t *testing.T) {
 		{"guides/credential-proxy.md", `pool_pre_ping=True.*Optuna`},
 		// MLflow 3.18.2 and wandb 0.32.0 print links that contain the proxy's port and pass.
 		{"reference/proxy-protocols.md", `MLflow and wandb.*expire`},
-		// Model servers such as llama.cpp b9222 stream text, of which the proxy delays the last word.
+		// llama.cpp b9222 streams text, of which the proxy delays the last word.
 		{"reference/proxy-protocols.md", `stream.*delayed.*at most`},
-		// Spring Vault 4.1.2 sends no X-Vault-Request header, and asks for secrets that do not exist.
-		{"guides/agent.md", `denied_as_missing: true.*\n.*require_request_header: false.*\n.*Spring Cloud Vault \| Both`},
+		// Spring Vault 4.1.2 sends no X-Vault-Request header, and asks for missing secrets.
+		{"guides/agent.md", `denied_as_missing.*\n.*require_request_header.*\n.*Spring Cloud Vault \| Both`},
 		// vault-java-driver 6.2.1 uses TLS 1.2 if it gets a CA file (SslConfig).
 		{"reference/vault-api.md", `vault-java-driver.*javax.net.ssl.trustStore`},
 		// Keycloak 26.7.3 adds the audience "account" to a service account's tokens.

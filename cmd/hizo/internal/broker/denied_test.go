@@ -10,8 +10,8 @@ import (
 	"github.com/hizo/hizo/api/proxy"
 )
 
-// If a request is denied, snapshot_download of huggingface_hub 2.8.0 can return an incomplete folder
-// without an error (observed). So the broker lists all denied requests.
+// If a request is denied, snapshot_download of huggingface_hub 2.8.0 can return an incomplete
+// folder without an error (observed). So the broker lists all denied requests.
 func TestDenialsAreListedOnceAndBounded(t *testing.T) {
 	var notes strings.Builder
 	b := New(Config{Note: func(format string, args ...any) { fmt.Fprintf(&notes, format+"\n", args...) }})

@@ -166,8 +166,8 @@ func check(t *testing.T, v verdict) {
 
 func equalText(b []byte, s string) bool { return string(b) == s }
 
-// TestRecordedVerdicts compares the Go reader with the recorded output of python-dotenv 1.2.4, Docker
-// Compose 5.5.1 and bash 5.2.
+// TestRecordedVerdicts compares the Go reader with the recorded output of python-dotenv 1.2.4,
+// Docker Compose 5.5.1 and bash 5.2.
 func TestRecordedVerdicts(t *testing.T) {
 	text, err := os.ReadFile(recorded)
 	if err != nil {
