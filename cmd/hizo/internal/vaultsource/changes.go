@@ -34,6 +34,9 @@ func (c *Changes) Add(what, how string) {
 // AddSecret adds the adjustments that Vault clients need for the secret s. `to` is the secret's
 // name in Hizo, and `version` is the version number that it gets there.
 func (c *Changes) AddSecret(s Secret, to name.Resource, version uint32) {
+	if kind, _ := resolve(to.String()); kind != wire.KindV1 && kind != "config" {
+		c.Add(s.Mount, "if a path has a segment such as data or metadata, pass -mount="+to.Vault+" to `vault kv`")
+	}
 	if s.Version == 0 {
 		c.Add(s.Mount, "KV version 1 serves only reads and lists: write with version 2; "+
 			"templates and `vault kv` detect version 2, and find KEY at data.KEY")
@@ -51,10 +54,12 @@ func (c *Changes) AddSecret(s Secret, to name.Resource, version uint32) {
 	}
 	if kind, _ := resolve(strings.TrimSuffix(s.Mount, "/")); kind == wire.KindV1 || kind == "config" {
 		c.Add(s.Mount, fmt.Sprintf("secrets keep their paths; for settings and in sys/mounts, the mount is %s", vault))
-		// Warn if this secret makes another secret's API path ambiguous. For example,
-		// "team/kv/data/x" is both the name of a secret and the KV version 2 API path of the secret
-		// team/kv/x.
-		if endpoint, other := resolve(s.Path); strings.HasPrefix(s.Path, s.Mount+endpoint+"/") {
+		// A path with the name of an endpoint is ambiguous in at least one kind of request.
+		if kind, _ := resolve(s.Path); kind != wire.KindV1 {
+			c.Add(s.Path, fmt.Sprintf("use the mount %s, and put %s before the path", vault, folder))
+		}
+		// The secret team/kv/data/x makes the API path of team/kv/x ambiguous.
+		if endpoint, other := resolve(s.Path); endpoint != "" && strings.HasPrefix(s.Path, s.Mount+endpoint+"/") {
 			c.Add(other, fmt.Sprintf("because of %s, use the mount %s, and put %s before the path",
 				s.Path, vault, folder))
 		}
