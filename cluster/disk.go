@@ -33,14 +33,17 @@ func (n *Node) diskLoop() {
 }
 
 // checkVoterDisks updates n.quorumLow and n.quorumFull from the reports of the other voters. A
-// voter without a report counts as having space.
+// voter without a report may be down, so it cannot make up for another voter that lacks space.
 func (n *Node) checkVoterDisks() {
-	var low, full, spare int
+	var low, full, silent, spare int
 	if n.IsLeader() {
 		voters := n.replica.Voters()
 		spare = (len(voters) - 1) / 2 // voters that a quorum can do without
 		for _, id := range voters {
 			report := n.membership.Observed(id).Report
+			if report == nil && id != n.cfg.ID {
+				silent++
+			}
 			if report.GetDiskLow() {
 				low++
 			}
@@ -49,7 +52,7 @@ func (n *Node) checkVoterDisks() {
 			}
 		}
 	}
-	n.quorumLow.Store(low > spare)
+	n.quorumLow.Store(low > 0 && low+silent > spare)
 	n.quorumFull.Store(full > spare)
 }
 

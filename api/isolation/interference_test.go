@@ -101,11 +101,11 @@ func (e *experiment) run(steps int) {
 		}
 		if e.extra != nil {
 			e.attack(e.draw(e.extra))
-			// If a secret is shared, team a's changes wake team b's watches, which then delay their
-			// next check. The delay is harmless, but it changes which of b's events are replaced by
-			// a resync. So wait for the delay to pass.
-			settle()
 		}
+		// The lab's policy names both vaults, so team a's grants wake team b's watches, which then
+		// delay their next check. The delay is harmless, but it can merge two of b's resyncs into
+		// one. So wait for the delay to pass.
+		settle()
 		e.observe(e.draw(e.rows))
 		e.compareValues()
 	}

@@ -90,8 +90,8 @@ func parseCondition(text string) (c *Condition, problem string, err error) {
 		return nil, "is one expression", nil // a closing brace in the text could otherwise inject a second policy
 	}
 	tree := (*ast.Policy)(list[0].AST())
-	if depth(tree.Conditions[0].Body) > maxConditionDepth {
-		return nil, "is nested too deeply: combine simple comparisons with && and ||", nil
+	if why := checkComplexity(tree); why != "" {
+		return nil, why, nil
 	}
 	if err := conditionValidator().Policy("", tree); err != nil {
 		first, _, _ := strings.Cut(err.Error(), "\n")

@@ -96,8 +96,32 @@ func textError(policy string, problems ...Problem) error {
 	return &TextError{Policy: policy, Problems: problems}
 }
 
+// validating lets one statement be validated at a time, which bounds the validator's memory.
+var validating sync.Mutex
+
+// checkComplexity returns why a statement is too complex to validate, or "".
+func checkComplexity(tree *ast.Policy) (why string) {
+	for _, c := range tree.Conditions {
+		if depth(c.Body) > maxConditionDepth {
+			return "is nested too deeply: combine simple comparisons with && and ||"
+		}
+		ast.Inspect(ast.NewNode(c.Body), func(n ast.IsNode) bool {
+			if _, ok := n.(ast.NodeTypeRecord); ok {
+				why = "cannot use a record literal: compare the attributes one by one"
+			}
+			return why == ""
+		})
+	}
+	return why
+}
+
 func validateStatement(at locator, p *cedar.Policy) []Problem {
 	tree := (*ast.Policy)(p.AST())
+	if why := checkComplexity(tree); why != "" {
+		return []Problem{at.problem(why)}
+	}
+	validating.Lock()
+	defer validating.Unlock()
 	var problems []Problem
 	if err := schemaValidator().Policy("", tree); err != nil {
 		for message := range strings.SplitSeq(err.Error(), "\n") {
@@ -270,7 +294,7 @@ func parse(policy, text string) (cedar.PolicyList, error) {
 	}); i >= 0 {
 		return nil, textError(policy, whole.problemAt(i, "has a control character"))
 	}
-	if offset, ok := tooDeep(text); ok {
+	if offset, ok := tooDeep(blankLiterals(text)); ok {
 		return nil, textError(policy, whole.problemAt(offset,
 			fmt.Sprintf("nests brackets, unary operators or ifs more than %d deep", maxNesting)))
 	}
@@ -327,7 +351,7 @@ func hasDeepOperand(tree *ast.Policy) (found bool) {
 // tooDeep reports whether a text is nested too deeply for the recursive parser, and at which
 // offset. Brackets, consecutive unary operators and chained if expressions ("if a then b else if
 // …") all add to the depth. tooDeep may overestimate the depth when operators follow an `if`, but
-// it never underestimates it.
+// it never underestimates it. The text must be a result of blankLiterals.
 func tooDeep(text string) (int, bool) {
 	var (
 		outer []level // the open brackets, innermost last
@@ -339,23 +363,11 @@ func tooDeep(text string) (int, bool) {
 		switch {
 		case c == ' ' || c == '\t' || c == '\n' || c == '\r':
 			continue
-		case c == '/' && strings.HasPrefix(text[i:], "//"):
-			for i < len(text) && text[i] != '\n' {
-				i++
-			}
-			continue
 		case c == '!' && strings.HasPrefix(text[i:], "!="):
 			i++
 			unary = 0
 		case c == '!' || c == '-':
 			unary++
-		case c == '"':
-			for i++; i < len(text) && text[i] != '"'; i++ {
-				if text[i] == '\\' {
-					i++
-				}
-			}
-			unary = 0
 		case c == '(' || c == '[' || c == '{':
 			outer = append(outer, here)
 			here, unary = level{base: here.base + here.ifs + unary + 1}, 0

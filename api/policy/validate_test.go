@@ -270,3 +270,19 @@ func TestExpressionsThatExpandAreRejected(t *testing.T) {
 		}
 	}
 }
+
+func TestComplexPoliciesAreRejected(t *testing.T) {
+	brackets := strings.Repeat("(", maxNesting) + "true" + strings.Repeat(")", maxNesting)
+	for expression, want := range map[string]string{
+		`context.method == "{"`: "",
+		`{a: true}.a`:           "record literal",
+		strings.Repeat("1 + ", maxConditionDepth) + "1 == 1": "nested too deeply",
+		brackets:             "nests brackets",
+		`/* " */` + brackets: "nests brackets",
+	} {
+		err := Validate("p", `forbid(principal, action, resource) when { `+expression+` };`)
+		if (err == nil) != (want == "") || !strings.Contains(fmt.Sprint(err), want) {
+			t.Errorf("%q: %v, want %q", expression, err, want)
+		}
+	}
+}

@@ -22,7 +22,6 @@ import (
 	"github.com/hizo/hizo/api/bootstrap"
 	"github.com/hizo/hizo/cluster"
 	"github.com/hizo/hizo/cmd/hizod/internal/config"
-	"github.com/hizo/hizo/cmd/hizod/internal/dns"
 	"github.com/hizo/hizo/cmd/hizod/internal/reload"
 	"github.com/hizo/hizo/cmd/internal/about"
 	"github.com/hizo/hizo/cmd/internal/daemon"
@@ -41,7 +40,6 @@ type serverCmd struct {
 // Run serves until SIGINT or SIGTERM. SIGHUP reloads the log level and the certificate files.
 func (c *serverCmd) Run(out output) error {
 	daemon.CaptureOutput()
-	dns.SkipFailedServers()
 	cfg, err := config.Load(c.Config)
 	if err != nil {
 		return err

@@ -155,8 +155,6 @@ var ownDialers = []string{
 	"cmd/hizo/internal/agent/socket.go", "cmd/hizo/internal/sockpeer/peer.go", "cmd/hizod/notify.go",
 	"cmd/hizod/internal/dev/cluster.go", "cmd/hizod/internal/dev/web.go", "crypto/seal/swtpm/swtpm.go",
 	"crypto/seal/tpm/conn.go",
-	// name servers
-	"cmd/hizod/internal/dns/dns.go",
 	// passes outbound.Dial to gRPC
 	"api/client/conn.go",
 }

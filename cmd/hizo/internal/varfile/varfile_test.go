@@ -117,13 +117,15 @@ y: *a
 
 func TestFindRejects(t *testing.T) {
 	a := encrypt(t, "A")["A"]
+	// No base64 text has 4n+1 digits. Other lengths can be valid, and then only decryption fails.
+	cut := a[:len(a)-(len(a)-len(encryptedvar.Prefix))%4-3]
 	for what, c := range map[string]struct {
 		format varfile.Format
 		text   string
 		line   int
 		says   string
 	}{
-		"cut off":          {varfile.Dotenv, "X=1\nA=" + a[:len(a)-9], 2, "not an encrypted variable"},
+		"cut off":          {varfile.Dotenv, "X=1\nA=" + cut, 2, "not an encrypted variable"},
 		"escaped":          {varfile.JSON, "{\n\"A\": \"h\\u0069" + a[2:] + "\"}", 2, "escapes"},
 		"no name":          {varfile.YAML, "- " + a, 1, "not the name of a variable"},
 		"not a variable":   {varfile.YAML, "a-b: " + a, 1, "not the name of a variable"},
