@@ -218,3 +218,44 @@ func TestHeartbeatsOutliveTheLossOfOneSecret(t *testing.T) {
 		})
 	}
 }
+
+// A consumer that logs in again while a secret is denied counts for that secret once it regains
+// access. Until then, neither side learns anything about the other.
+func TestConsumerRegainsASecretAfterANewLogin(t *testing.T) {
+	t.Parallel()
+	c, ctx := startNeighbors(t, 1), t.Context()
+	c.Vault("ml")
+	c.Vault("other")
+	c.Put("ml", "own", "f", "x")
+	share := func(path string) {
+		must(c.Engineer.Vaults().AddShare(ctx, &hizov1.ShareRequest{Resource: "hizo://other/" + path, With: "ml"}))
+	}
+	uses := []*hizov1.ConsumerUse{{Vault: "ml", Path: "own", Version: 1}}
+	for _, path := range []string{"back", "purged"} {
+		c.Put("other", path, "f", "x")
+		share(path)
+		uses = append(uses, &hizov1.ConsumerUse{Vault: "other", Path: path, Version: 1})
+	}
+	c.job("ml/job", "hizo://ml/own#f", "hizo://other/back#f", "hizo://other/purged#f")
+	user, store := c.User("dana"), c.Leader().Store()
+	must(c.Engineer.Pipelines().SetUsers(ctx,
+		&hizov1.SetUsersRequest{Vault: "ml", Name: "job", Users: []string{"dana"}}))
+	asRun := metadata.AppendToOutgoingContext(ctx, hizov1.MetaPipeline, "ml/job")
+	must(user.Watches().RegisterConsumer(asRun, &hizov1.RegisterConsumerRequest{Id: "run", Uses: uses}))
+
+	c.unshare("hizo://other/back", "ml")
+	c.unshare("hizo://other/purged", "ml")
+	must(c.Engineer.Secrets().Delete(ctx, &hizov1.ChangeVersionsRequest{Vault: "other", Path: "purged"}))
+	c.Await("the review", func() bool { return len(store.ConsumersOf(user.Principal, 3)) == 1 })
+	must(c.Engineer.Secrets().Purge(ctx, &hizov1.PurgeRequest{Vault: "other", Path: "purged"}))
+	before, _ := store.Consumer(user.Principal, "run")
+	must(c.Login("dana").Watches().AckConsumer(asRun, &hizov1.AckConsumerRequest{Id: "run"}))
+	if got := store.ConsumersOf(user.Principal, 3); len(got) != 1 || got[0].Requester.SameLogin(before[0].Requester) {
+		t.Fatalf("after a heartbeat with a new login, the consumer counts for %+v", got)
+	}
+	if kept, _ := store.Consumer(user.Principal, "run"); len(kept) != len(uses) {
+		t.Fatalf("the consumer has kept %d of %d secrets", len(kept), len(uses))
+	}
+	share("back")
+	c.Await("the consumer that has access again", func() bool { return len(store.Lagging("other", "back", 2)) == 1 })
+}

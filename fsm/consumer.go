@@ -48,6 +48,9 @@ type ConsumerPut struct {
 	Sent      int64
 	Requester *Requester // see AccessReview
 	Vault     string     // the vault whose quota a user's consumer counts against; ignored for a workload
+	// DenyOthers keeps the registered secrets that Uses omits, and marks them as denied (see
+	// ConsumerReview.Denied). It does not check whether they still exist.
+	DenyOthers bool
 }
 
 // ConsumerAck records that a consumer has switched to other versions of its secrets.
@@ -288,6 +291,9 @@ func (b *ConsumerPut) apply(t *tx) outcome {
 		for i := range uses {
 			uses[i] = preserveSince(have.Uses, uses[i])
 		}
+		if b.DenyOthers && !t.denyOthers(have, &next) {
+			return reject(CodeLimit)
+		}
 		t.dropUses(have)
 	} else if !t.countConsumer(&next) {
 		return reject(CodeLimit)
@@ -297,6 +303,19 @@ func (b *ConsumerPut) apply(t *tx) outcome {
 	}
 	t.putConsumer(&next)
 	return usesRecorded(b.Uses)
+}
+
+// denyOthers adds to `next` the uses of `have` that it lacks, marked as denied. It returns false if
+// the result has more than MaxUses uses.
+func (t *tx) denyOthers(have, next *consumer) bool {
+	next.Uses = slices.Clone(next.Uses)
+	for i, u := range have.Uses {
+		if at, found := slices.BinarySearchFunc(next.Uses, u, compareUses); !found {
+			next.Uses, next.Denied = slices.Insert(next.Uses, at, u), slices.Insert(next.Denied, at, true)
+			t.denyUse(have, i)
+		}
+	}
+	return len(next.Uses) <= MaxUses
 }
 
 // usesRecorded returns a successful outcome that lists the secret version of each Use, in order.

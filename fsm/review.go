@@ -186,25 +186,33 @@ func (b *AccessReview) apply(t *tx) outcome {
 	return done()
 }
 
-// reviewConsumer applies the result of an access review to one consumer. If the consumer has lost
-// access to a secret, it is recorded as a recipient of that secret, because its process may still
-// use the value.
+// denyUse removes a consumer from the consumers of the secret in c.Uses[i], unless that use is
+// already denied. It records the consumer as a recipient instead, because its process may still use
+// the value.
+func (t *tx) denyUse(c *consumer, i int) {
+	if c.Denied[i] {
+		return
+	}
+	u := &c.Uses[i]
+	t.del(objUsing(u, c))
+	if u.Version != 0 && t.tracksRecipients(u.Vault, u.Path) {
+		list := t.recipients(u.Vault, u.Path)
+		list.add(c.Principal, u.Version, u.Since)
+		t.put(objRecipients(u.Vault, u.Path), list)
+	}
+}
+
+// reviewConsumer applies the result of an access review to one consumer.
 func (t *tx) reviewConsumer(r *ConsumerReview) {
 	have := find[consumer](t, ObjConsumer(r.Principal, r.ID))
 	if have == nil || have.Registered != r.Registered || len(r.Denied) != len(have.Uses) {
 		return
 	}
 	for i := range have.Uses {
-		switch u, denied := &have.Uses[i], r.Revoked || r.Denied[i]; {
-		case denied && !have.Denied[i]:
-			t.del(objUsing(u, have))
-			if u.Version != 0 && t.tracksRecipients(u.Vault, u.Path) {
-				list := t.recipients(u.Vault, u.Path)
-				list.add(have.Principal, u.Version, u.Since)
-				t.put(objRecipients(u.Vault, u.Path), list)
-			}
-		case !denied && have.Denied[i]:
-			t.put(objUsing(u, have), &marker{})
+		if r.Revoked || r.Denied[i] {
+			t.denyUse(have, i)
+		} else if have.Denied[i] {
+			t.put(objUsing(&have.Uses[i], have), &marker{})
 		}
 	}
 	if r.Revoked {

@@ -404,6 +404,7 @@ func (r *Random) consumer(who string) fsm.Command {
 	case 0, 1:
 		return r.Command(who, "consumer", id, &fsm.ConsumerPut{
 			ID: id, TTL: int64(r.rng.IntN(3_600_000)), Uses: uses, Sent: r.Time, Requester: &fsm.Requester{},
+			DenyOthers: len(uses)%2 == 1,
 		})
 	case 2, 3, 4:
 		if have, ok := r.store.Consumer(who, id); ok {

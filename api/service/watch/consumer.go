@@ -83,6 +83,13 @@ func explainConflict(err error, id string) error {
 func (s *Service) RegisterConsumer(
 	ctx context.Context, req *hizov1.RegisterConsumerRequest,
 ) (*hizov1.RegisterConsumerResponse, error) {
+	return s.register(ctx, req, false)
+}
+
+// register implements RegisterConsumer. For denyOthers, see fsm.ConsumerPut.
+func (s *Service) register(
+	ctx context.Context, req *hizov1.RegisterConsumerRequest, denyOthers bool,
+) (*hizov1.RegisterConsumerResponse, error) {
 	if err := checkConsumerID(req.GetId()); err != nil {
 		return nil, err
 	}
@@ -109,7 +116,7 @@ func (s *Service) RegisterConsumer(
 		Body: func(a *gate.Attempt) (fsm.Body, error) {
 			return &fsm.ConsumerPut{
 				ID: req.GetId(), TTL: ttl.Milliseconds(), Uses: uses, Sent: s.gate.RequestTime(ctx),
-				Requester: a.Requester(), Vault: a.JobVault(),
+				Requester: a.Requester(), Vault: a.JobVault(), DenyOthers: denyOthers,
 			}, nil
 		},
 	})
@@ -212,12 +219,13 @@ func (s *Service) handleHeartbeat(
 	ttl := have[0].Expires - have[0].Seen
 	if !sameLogin {
 		// The heartbeat comes from a different login than the registration did. Register the
-		// consumer again, so that its access is checked against the current login.
+		// consumer again, so that its access is checked against the current login. Keep the
+		// denied secrets, so that the consumer counts for them again if it regains access.
 		req := &hizov1.RegisterConsumerRequest{Id: id, TtlSeconds: ttl / 1000}
 		for _, u := range have {
 			req.Uses = append(req.Uses, &hizov1.ConsumerUse{Vault: u.Vault, Path: u.Path, Version: u.Version})
 		}
-		again, err := s.RegisterConsumer(ctx, req)
+		again, err := s.register(ctx, req, true)
 		if err != nil {
 			return nil, err
 		}
