@@ -182,11 +182,24 @@ class Tracker:
                 if time.monotonic() - beat >= _HEARTBEAT:
                     self._subscription.heartbeat()
                     beat = time.monotonic()
+                    self._check_access(denied=False)
                 pause = pauses(_LONGEST_PAUSE)
             except Exception as error:
                 self._warn("the version in use can't be reported", error)
                 wait = next(pause)
+                if isinstance(error, Error) and is_denial(error):
+                    self._check_access(denied=True)
         self._subscription.close()
+
+    def _check_access(self, denied: bool) -> None:
+        """Fetches if the outcome of a report contradicts the last fetch.
+
+        A policy with a condition on the time denies or restores access without any event. Only a fetch decides, because a report
+        can be denied for other reasons. In that case the fetch succeeds, and is repeated at most once per heartbeat.
+        """
+        if denied != (self._rejection is not None) and (not denied or time.monotonic() - self._refreshed >= _HEARTBEAT):
+            with contextlib.suppress(Exception):  # _fetch drops the value after a denial
+                self.refresh()
 
     def _wait(self, seconds: float) -> bool:
         """Returns whether the tracker is still running."""

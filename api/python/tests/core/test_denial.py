@@ -8,6 +8,7 @@ import pytest
 
 import hizo
 from harness import PACKAGE, until
+from hizo import _direct, _tracker
 from hizo._errors import from_reason, is_denial
 from hizo._logins import FIELDS, Logins
 from hizo.testing import Fake
@@ -64,6 +65,25 @@ def test_a_denial_drops_the_value_until_the_next_grant(cluster, secret, job, tra
     if restore:
         cluster.hizo(restore)
         until(served)
+
+
+def test_heartbeats_detect_changes_of_access_that_cause_no_event(cluster, secret, job, use, monkeypatch):
+    """A watch is silent when the time window of a policy closes or opens."""
+    monkeypatch.setattr(_tracker, "_HEARTBEAT", 0.1)
+    monkeypatch.setattr(_direct._Consumer, "changes", lambda _: (version for version in ()))
+    use(job.direct())
+    policy, password = job.name.replace("/", "-"), hizo.follow(f"{secret}#password")
+
+    def served():
+        try:
+            return password() == "one"
+        except hizo.Denied:
+            return False
+
+    cluster.hizo(f"policy put {policy} -", FORBID.format(job=job.name))
+    until(lambda: not served(), "the denial")
+    cluster.hizo(f"policy delete {policy} --yes")
+    until(served)
 
 
 def test_a_denial_drains_pools_and_calls_no_callback():
