@@ -6,13 +6,19 @@ import ipaddress
 import os
 import re
 import socket
+import threading
+import time
 from urllib.parse import unquote, urlsplit
 
+from . import _fork
 from ._errors import Invalid
 
 _MAX_RESPONSE = 16 << 10  # bytes
 _LOCAL_NAME = r"(.*\.)?(localhost|\d+|0x[\da-f]*)\.?"
-_last_ips: dict[str, str] = {}  # by host name
+_IP_ADDRESS = r"[\d.]+|.*:.*"
+_LOOKUP_WAIT = 0.25  # seconds
+_last_ips: dict[str, list[str]] = {}  # by host name; a forked child keeps them
+_lookups: _fork.PerProcess[dict[str, threading.Thread]] = _fork.PerProcess(dict)  # the running ones, by host name
 
 
 def _variable(name: str) -> str:
@@ -81,17 +87,43 @@ def _authorization() -> bytes:
     return b"Proxy-Authorization: Basic %s\r\n" % base64.b64encode(login.encode())
 
 
-def _connect_directly(host: str, port: int, timeout: float) -> socket.socket:
-    """Falls back to the host's last IP address while DNS fails. That is safe, because TLS verifies the node."""
-    try:
-        connection = socket.create_connection((host, port), timeout)
-    except socket.gaierror:
-        if host not in _last_ips:
-            raise
-        return socket.create_connection((_last_ips[host], port), timeout)
-    with contextlib.suppress(OSError):  # the handshake reports a connection that has broken already
-        _last_ips[host] = connection.getpeername()[0]
-    return connection
+def _resolve(host: str) -> list[str]:
+    ips = _last_ips[host] = [str(info[4][0]) for info in socket.getaddrinfo(host, None, 0, socket.SOCK_STREAM)]
+    return ips
+
+
+def _look_up(host: str) -> None:
+    with contextlib.suppress(OSError, ValueError):
+        _resolve(host)
+    del _lookups()[host]
+
+
+def _refresh(hosts: set[str]) -> None:
+    """Resolves host names in threads, unless a lookup is still running. If DNS works, no thread outlives the call."""
+    started, end = [], time.monotonic() + _LOOKUP_WAIT
+    for host in hosts:
+        thread = threading.Thread(target=_look_up, args=[host], name=f"hizo resolve {host}", daemon=True)
+        if not re.fullmatch(_IP_ADDRESS, host) and _lookups().setdefault(host, thread) is thread:
+            try:
+                thread.start()
+                started.append(thread)
+            except RuntimeError:  # the interpreter is exiting, or has too many threads
+                del _lookups()[host]
+    for thread in started:
+        thread.join(end - time.monotonic())
+
+
+def _connect_directly(host: str, port: int, timeout: float, others: list[str]) -> socket.socket:
+    """Uses the host's last IP addresses while DNS fails or hangs. That is safe, because TLS verifies the node.
+
+    It also resolves the hosts of the other addresses, so that failover works during a later DNS outage.
+    """
+    _refresh({host, *(_split(other)[0] for other in others)})
+    *first, last = _last_ips.get(host) or _resolve(host)
+    for ip in first:
+        with contextlib.suppress(OSError):
+            return socket.create_connection((ip, port), timeout)
+    return socket.create_connection((last, port), timeout)
 
 
 def connect(address: str, configured: list[str], timeout: float) -> socket.socket:
@@ -101,10 +133,10 @@ def connect(address: str, configured: list[str], timeout: float) -> socket.socke
     Raises OSError if the server or the proxy fails, and Invalid if HTTPS_PROXY is malformed.
     """
     if is_direct(address) or all(map(is_direct, configured)):
-        return _connect_directly(*_split(address), timeout)
+        return _connect_directly(*_split(address), timeout, list(filter(is_direct, configured)))
     target = address.encode()
     try:
-        with socket.create_connection(_proxy_address(), timeout) as tunnel:
+        with _connect_directly(*_proxy_address(), timeout, []) as tunnel:
             # The password is in no variable of this frame, because error reporters would print it.
             tunnel.sendall(b"CONNECT %s HTTP/1.1\r\nHost: %s\r\n%s\r\n" % (target, target, _authorization()))
             head = b""

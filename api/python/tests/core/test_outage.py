@@ -1,10 +1,14 @@
 """Servers that are slow, and DNS that fails."""
 
+import multiprocessing
 import socket
+import threading
+import types
 
 import pytest
 
 import hizo
+from harness import until
 from hizo import _proxy
 
 
@@ -20,20 +24,63 @@ def test_a_slow_agent_is_not_reported_as_missing(tmp_path_factory, use):
             client.available()
 
 
-def test_a_node_stays_reachable_while_dns_fails(monkeypatch):
-    names, resolve = {"node.test": "127.0.0.1"}, socket.getaddrinfo
+@pytest.fixture
+def dns(monkeypatch):
+    """A resolver for the names in `ips`. While `working` is clear, lookups hang."""
+    resolve = socket.getaddrinfo
+    dns = types.SimpleNamespace(ips={"a.test": "127.0.0.1", "b.test": "127.0.0.1"}, working=threading.Event(), hung=[])
+    dns.working.set()
 
     def lookup(host, *args):
-        if host.endswith(".test") and host not in names:
+        if host.endswith(".test") and not dns.working.is_set():
+            assert threading.current_thread() is not threading.main_thread(), "a connection waits for the resolver"
+            dns.hung.append(host)
+            dns.working.wait()
+        if host.endswith(".test") and host not in dns.ips:
             raise socket.gaierror(socket.EAI_AGAIN, "DNS is down")
-        return resolve(names.get(host, host), *args)
+        return resolve(dns.ips.get(host, host), *args)
 
     monkeypatch.setattr(socket, "getaddrinfo", lookup)
+    monkeypatch.setattr(_proxy, "_last_ips", {})
     monkeypatch.setenv("no_proxy", "*")
     with socket.create_server(("127.0.0.1", 0)) as node:
         port = node.getsockname()[1]
-        _proxy.connect(f"node.test:{port}", [], 60).close()
-        names.clear()
-        _proxy.connect(f"node.test:{port}", [], 60).close()
-        with pytest.raises(socket.gaierror):
-            _proxy.connect(f"other.test:{port}", [], 60)
+        dns.connect = lambda host: _proxy.connect(f"{host}:{port}", [f"a.test:{port}", f"b.test:{port}"], 60).close()
+        dns.connect("a.test")
+        until(lambda: not _proxy._lookups())
+        yield dns
+    dns.working.set()
+    until(lambda: not _proxy._lookups())
+
+
+def test_all_nodes_stay_reachable_while_dns_fails(dns):
+    dns.ips.clear()
+    dns.connect("a.test")
+    dns.connect("b.test")
+    with pytest.raises(socket.gaierror):
+        dns.connect("other.test")
+
+
+def test_all_nodes_stay_reachable_while_dns_hangs(dns):
+    dns.working.clear()
+    for host in ["a.test", "b.test"] * 3:
+        dns.connect(host)
+    assert sorted(until(lambda: len(dns.hung) >= 2 and dns.hung)) == ["a.test", "b.test"]
+
+
+@pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
+def test_a_forked_child_repeats_a_lookup_that_hangs_in_its_parent(dns, monkeypatch):
+    def child():
+        dns.working = threading.Event()
+        dns.working.set()
+        dns.ips["b.test"] = "127.0.0.2"
+        monkeypatch.setattr(_proxy, "_LOOKUP_WAIT", 60)
+        dns.connect("a.test")
+        assert _proxy._last_ips["b.test"] == ["127.0.0.2"]
+
+    dns.working.clear()
+    dns.connect("a.test")
+    process = multiprocessing.get_context("fork").Process(target=child)
+    process.start()
+    process.join()
+    assert process.exitcode == 0
