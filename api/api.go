@@ -174,7 +174,7 @@ func (s *Server) register(r grpc.ServiceRegistrar, env server.Environment, c *Co
 	}))
 	hizov1.RegisterOverviewServiceServer(r, overview.New(overview.Config{
 		Gate: g, Logger: log, Node: node, Sinks: sinks, Backups: c.Backups, Federation: env.Federation,
-		Rotations: c.Rotations, ProbeSSO: singleSignOn.Probe,
+		Rotations: c.Rotations, Leases: c.Leases, ProbeSSO: singleSignOn.Probe,
 	}))
 	hizov1.RegisterPasskeyServiceServer(r, passkey.New(passkey.Config{Gate: g}))
 	hizov1.RegisterPipelineServiceServer(r, pipeline.New(pipeline.Config{Gate: g, Limits: limits, CA: node.Keys()}))

@@ -14,6 +14,7 @@ import (
 	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/inject"
+	"github.com/hizo/hizo/api/name"
 	"github.com/hizo/hizo/cluster/clustertest"
 	"github.com/hizo/hizo/cluster/lease"
 	"github.com/hizo/hizo/cluster/target"
@@ -216,7 +217,7 @@ func TestLeases_Slow(t *testing.T) {
 		{"rights", leaseTakesARight}, {
 			"outlive their admin", leasesOutliveTheirAdmin,
 		}, {"a user that stays", leaseUserWithObjects},
-		{"of one job", leasesOfOneJob},
+		{"of one job", leasesOfOneJob}, {"in the status", leaseFailuresInTheStatus},
 		{"dry run", leaseRoleDryRun}, {"burst", leasesOfABurst}, {"replaced administrators", leasesOfReplacedAdmins},
 		{
 			"over before it is released", leaseOverBeforeItsRelease,
@@ -232,6 +233,44 @@ func TestLeases_Slow(t *testing.T) {
 			return // a failed subtest's leftovers would affect the next one
 		}
 	}
+}
+
+// Status names the pipelines of a role whose last lease failed, until a lease is issued or the role
+// is changed.
+func leaseFailuresInTheStatus(t *testing.T, l *leases) {
+	ctx, c := t.Context(), neighbors{l.Cluster, t}
+	must(l.Engineer.Upstreams().PutUpstream(ctx, &hizov1.PutUpstreamRequest{
+		Vault: "ml", Name: "proxied", Kind: "postgresql", LeaseRole: "ml/db",
+		Options: map[string]string{"host": "db.example", "database": "app"},
+	}))
+	c.job("ml/direct", name.LeaseScheme+"ml/db#password")
+	c.job("ml/proxied", name.ConnectScheme+"ml/proxied")
+	l.putAdmin("flaky", "boss")
+	putRole := func() { l.must(l.putRole("flaky")) }
+	putRole()
+	failing := func() []string {
+		return slices.DeleteFunc(namesWith(t, l.Engineer, hizov1.PipelineNotReady), func(n string) bool {
+			return n != "ml/direct" && n != "ml/proxied"
+		})
+	}
+	for fix, apply := range map[string]func(){"a new lease": func() {
+		l.must(l.train.Leases().Revoke(ctx, &hizov1.RevokeLeasesRequest{Id: l.mustIssue().Id}))
+	}, "a change of the role": putRole} {
+		l.putAdmin("flaky", "unknown")
+		if _, err := l.issue(ctx, l.train, "db"); apitest.Reason(err) != hizov1.ReasonTarget {
+			t.Errorf("a lease without an administrator: %v", err)
+		}
+		l.putAdmin("flaky", "boss")
+		if got := failing(); len(got) != 2 {
+			t.Errorf("before %s: %q", fix, got)
+		}
+		apply()
+		if got := failing(); len(got) != 0 {
+			t.Errorf("after %s: %q", fix, got)
+		}
+	}
+	l.later(11 * time.Minute)
+	l.awaitUsers()
 }
 
 // All clocks jump forward while a database user is being created, so the lease expires before it is

@@ -65,7 +65,18 @@ type Engine struct {
 
 	mu    sync.Mutex
 	slots map[string]*slots // semaphores by name; an entry is removed when it has no calls
+	// failures holds the lease roles, as VAULT/ROLE, whose last user could not be created.
+	failures map[string]failure
 }
+
+// failure is why the last user of a lease role could not be created.
+type failure struct {
+	revision [16]byte // of the role
+	message  string   // see Engine.SafeMessage
+}
+
+// maxFailedRoles limits Engine.failures, which keeps deleted roles until the next term.
+const maxFailedRoles = 4096
 
 // slots is a semaphore that limits one vault's concurrent calls to database servers.
 type slots struct {
@@ -83,7 +94,9 @@ func New(cfg Config) *Engine {
 	cfg.Workers = cmp.Or(cfg.Workers, 4)
 	cfg.BatchSize = min(cmp.Or(cfg.BatchSize, 64), fsm.MaxLeaseBatch)
 	cfg.MinInterval = cmp.Or(cfg.MinInterval, 200*time.Millisecond)
-	return &Engine{cfg: cfg, log: cfg.Logger.With("component", "lease"), slots: map[string]*slots{}}
+	return &Engine{
+		cfg: cfg, log: cfg.Logger.With("component", "lease"), slots: map[string]*slots{}, failures: map[string]failure{},
+	}
 }
 
 func (e *Engine) usersOfKind(kind string) (target.Users, error) {
@@ -157,9 +170,33 @@ func (e *Engine) Create(
 ) error {
 	user := userOf(role, l, admin)
 	user.Password = password
-	return e.call(ctx, role, admin, func(ctx context.Context, users target.Users) error {
+	err := e.call(ctx, role, admin, func(ctx context.Context, users target.Users) error {
 		return users.Create(ctx, user)
 	})
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	switch name := role.Vault + "/" + role.Name; {
+	case err == nil:
+		delete(e.failures, name)
+	case ctx.Err() != nil || errors.Is(err, target.ErrBusy): // the client has left, or will try again
+	case len(e.failures) < maxFailedRoles:
+		e.failures[name] = failure{role.Revision, e.SafeMessage(err)}
+	}
+	return err
+}
+
+// LastFailure returns why the last call of Create for a role failed, in the form of SafeMessage. It
+// returns "" if the call succeeded, or if the role or the leader has changed since. e may be nil.
+func (e *Engine) LastFailure(role fsm.LeaseRole) string {
+	if e == nil {
+		return ""
+	}
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	if f := e.failures[role.Vault+"/"+role.Name]; f.revision == role.Revision {
+		return f.message
+	}
+	return ""
 }
 
 // Renew updates the expiry of the lease's user on the database server. It reads the administrator's

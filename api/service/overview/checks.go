@@ -165,10 +165,7 @@ func (s *survey) checkPipelines() error {
 		if err := s.ctx.Err(); err != nil {
 			return err
 		}
-		why, err := s.whyNotReady(name, &p)
-		if failed = cmp.Or(failed, err); why != "" {
-			s.add(hizov1.PipelineNotReady.Failure(name, why, "hizo pipeline check "+name))
-		}
+		failed = cmp.Or(failed, s.checkReadiness(name, &p))
 		for _, v := range p.Variables {
 			if item := s.expiringVariable(name, v); item != nil {
 				s.add(item)

@@ -30,22 +30,37 @@ type readiness struct {
 	pipeline *fsm.Pipeline
 	expander *grant.FieldExpander
 	needs    []gate.Subject // the permissions that a run needs
+	failing  string         // a lease role, as VAULT/ROLE, that a run needs and whose last lease failed
+	failure  string         // why that lease failed
 }
 
-// whyNotReady returns why the runs of a pipeline are denied, or "". A pipeline that nobody may run
-// yet needs no attention.
-func (s *survey) whyNotReady(pipeline string, p *fsm.Pipeline) (string, error) {
-	const denied = "Every run is denied: "
-	runners := grant.Runners(s.Store, p)
-	if len(runners) == 0 {
-		return "", nil
-	}
-	if runners = slices.DeleteFunc(runners, s.isDisabled); len(runners) == 0 {
-		return denied + "all its identities are disabled.", nil
-	}
+// checkReadiness reports a pipeline whose runs are denied, or get no lease.
+func (s *survey) checkReadiness(pipeline string, p *fsm.Pipeline) error {
 	r := &readiness{
 		survey: s, query: s.Query(), pipeline: p,
 		expander: grant.NewFieldExpander(&gate.Run{Pipeline: *p, Name: pipeline}),
+	}
+	why, err := r.whyDenied()
+	if why != "" {
+		s.add(hizov1.PipelineNotReady.Failure(pipeline, why, "hizo pipeline check "+pipeline))
+	} else if r.failing != "" {
+		s.add(hizov1.PipelineNotReady.Failure(pipeline,
+			"The last lease of "+r.failing+" could not be issued: "+r.failure, "hizo lease role show "+r.failing))
+	}
+	return err
+}
+
+// whyDenied returns why the runs of the pipeline are denied, or "". A pipeline that nobody may run
+// yet needs no attention.
+func (r *readiness) whyDenied() (string, error) {
+	const denied = "Every run is denied: "
+	p := r.pipeline
+	runners := grant.Runners(r.Store, p)
+	if len(runners) == 0 {
+		return "", nil
+	}
+	if runners = slices.DeleteFunc(runners, r.isDisabled); len(runners) == 0 {
+		return denied + "all its identities are disabled.", nil
 	}
 	for _, v := range p.Variables {
 		if err := r.checkVariable(v); errors.Is(err, errNotShared) || errors.Is(err, errNoValue) {
@@ -59,7 +74,7 @@ func (s *survey) whyNotReady(pipeline string, p *fsm.Pipeline) (string, error) {
 	} else if forbidden {
 		return denied + "a policy forbids one of its variables.", nil
 	}
-	if allowed, _ := s.Store.IDAudiences(p.Vault, p.Name); len(allowed.Audiences) > 0 {
+	if allowed, _ := r.Store.IDAudiences(p.Vault, p.Name); len(allowed.Audiences) > 0 {
 		if _, _, err := grant.SigningKey(r.query); err != nil {
 			return "Every run with --id-token is denied: " + apierror.From(err).Message + ".", nil
 		}
@@ -141,13 +156,13 @@ func (r *readiness) isRevoked(v fsm.PipelineVariable) bool {
 func (r *readiness) isUsable(reference string) (bool, error) {
 	if ref, err := name.ParseLeaseReference(reference); err == nil {
 		r.need(policy.Lease, policy.LeaseRole(ref.Vault, ref.Role))
-		return grant.WhyNoLease(r.Store, ref.Vault, ref.Role) == "", nil
+		return r.checkLeaseRole(ref.Vault, ref.Role), nil
 	}
 	if ref, err := name.ParseConnectReference(reference); err == nil {
 		u, ok := r.Store.Upstream(ref.Vault, ref.Name)
 		r.need(policy.Connect, grant.UpstreamResource(u))
 		return ok && (u.Secret == "" || grant.HasValue(r.Store, u.Vault, u.Secret)) &&
-			(u.LeaseRole == "" || grant.WhyNoLease(r.Store, u.Vault, u.LeaseRole) == ""), nil
+			(u.LeaseRole == "" || r.checkLeaseRole(u.Vault, u.LeaseRole)), nil
 	}
 	parsed, err := name.ParseGrant(reference)
 	if err != nil {
@@ -165,6 +180,16 @@ func (r *readiness) isUsable(reference string) (bool, error) {
 	}
 	_, conflict := r.expander.Expand(ref, empty, &hizov1.InjectResponse{})
 	return len(fields) > 0 && conflict == nil, nil
+}
+
+// checkLeaseRole reports whether the cluster's state allows a lease of a role. It sets r.failing if
+// the role's last lease failed at the database server.
+func (r *readiness) checkLeaseRole(vault, roleName string) bool {
+	role, _ := r.Store.LeaseRole(vault, roleName)
+	if why := r.Leases.LastFailure(role); why != "" {
+		r.failing, r.failure = vault+"/"+roleName, why
+	}
+	return grant.WhyNoLease(r.Store, vault, roleName) == ""
 }
 
 // maxFieldBytes limits the memory of survey.fields.

@@ -13,6 +13,7 @@ import (
 	"github.com/hizo/hizo/api/policy"
 	"github.com/hizo/hizo/cluster"
 	"github.com/hizo/hizo/cluster/backup/scheduler"
+	"github.com/hizo/hizo/cluster/lease"
 	"github.com/hizo/hizo/cluster/sink"
 	"github.com/hizo/hizo/fsm"
 )
@@ -35,8 +36,9 @@ type Config struct {
 	Node   Node
 
 	Sinks      *sink.Engine
-	Backups    Backups   // nil if this node has no backup destination
-	Rotations  Rotations // nil if secret rotation is disabled
+	Backups    Backups       // nil if this node has no backup destination
+	Rotations  Rotations     // nil if secret rotation is disabled
+	Leases     *lease.Engine // nil if leases are disabled
 	Federation *federation.Federation
 	// ProbeSSO returns why the single sign-on provider is unreachable, or "".
 	ProbeSSO func(gate.View) (string, error)
