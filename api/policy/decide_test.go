@@ -109,7 +109,7 @@ func TestFacts(t *testing.T) {
 		{`context has addr && context.addr.isIpv6()`, with(func(r *Request) {
 			r.Addr = netip.MustParseAddr("fe80::1%eth0")
 		}), base, false},
-		{`{"c": context}.c.time < datetime("2024-01-01")`, base, with(func(r *Request) {
+		{`(if true then context else context).time < datetime("2024-01-01")`, base, with(func(r *Request) {
 			r.Time = time.Unix(1_800_000_000, 0)
 		}), false},
 		{`context.method == "secret-id"`, base, with(func(r *Request) { r.Method = "password" }), false},
@@ -123,7 +123,7 @@ func TestFacts(t *testing.T) {
 		{`principal.name like "ml/tr*"`, base, with(func(r *Request) { r.Principal.Name = "ml/x" }), true},
 		{`resource in Hizo::Vault::"ml"`, base, with(func(r *Request) { r.Resource = Secret("mm", "train/db") }), true},
 		{
-			`[principal, Hizo::Workload::"ml/x"].contains(Hizo::Workload::"ml/train") && {"a": [resource.path]}.a.contains("train/db")`, base, with(func(r *Request) { r.Resource = Secret("ml", "db") }), true,
+			`[principal, Hizo::Workload::"ml/x"].contains(Hizo::Workload::"ml/train") && [resource.path].contains("train/db")`, base, with(func(r *Request) { r.Resource = Secret("ml", "db") }), true,
 		},
 		{`if context.method == "x" then false else resource.path == "train/db"`, base, with(func(r *Request) {
 			r.Method = "x"

@@ -65,7 +65,7 @@ func TestValidate(t *testing.T) {
 		`forbid(principal, action == Hizo::Action::"put", resource) when { ` +
 			strings.Repeat("!(1 != -1) && (if true then !true else false) && ", 100) + `"!!!" == "---" };`,
 		strings.Repeat(`forbid(principal, action == Hizo::Action::"put", resource) when { if true then !false else -1 == 1 };`, 20) +
-			`forbid(principal, action == Hizo::Action::"put", resource) when { ` + strings.Repeat("!", 62) + `true };`,
+			`forbid(principal, action == Hizo::Action::"put", resource) when { ` + strings.Repeat("!", maxConditionDepth-1) + `true };`,
 		strings.Repeat(widest+"\n", MaxStatements),
 	} {
 		if err := Validate("p", text); err != nil {
