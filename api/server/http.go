@@ -89,14 +89,19 @@ func (s *Server) serveRoute(w http.ResponseWriter, r *http.Request, to route) {
 	}
 	x.Flush()
 	if unread { // many clients read the response only after sending their whole body, so drain the body
-		_ = http.NewResponseController(w).SetReadDeadline(time.Now().Add(s.limits.RequestReadTimeout / 2))
-		_, _ = io.CopyN(io.Discard, r.Body, maxDiscarded)
+		for range maxDiscarded / discardStep {
+			_ = http.NewResponseController(w).SetReadDeadline(time.Now().Add(s.limits.RequestReadTimeout / 2))
+			if _, err := io.CopyN(io.Discard, r.Body, discardStep); err != nil {
+				break
+			}
+		}
 	}
 }
 
 // maxDiscarded is the maximum number of bytes that are read and discarded from the body of a
-// rejected request.
-const maxDiscarded = 32 << 20
+// rejected request. Each discardStep bytes extend the deadline, so that a slow client still gets the
+// response.
+const maxDiscarded, discardStep = 32 << 20, 512 << 10
 
 // exchange is one HTTP request and its response. It implements http.ResponseWriter, and buffers the
 // response until Flush or endStream is called. Writes therefore never block on a slow client.
