@@ -65,8 +65,8 @@ type Engine struct {
 
 	mu    sync.Mutex
 	slots map[string]*slots // semaphores by name; an entry is removed when it has no calls
-	// failures holds the lease roles, as VAULT/ROLE, whose last user could not be created.
-	failures map[string]failure
+	// failures holds the lease roles whose last user could not be created, by vault and role name.
+	failures map[string]map[string]failure
 }
 
 // failure is why the last user of a lease role could not be created.
@@ -75,8 +75,9 @@ type failure struct {
 	message  string   // see Engine.SafeMessage
 }
 
-// maxFailedRoles limits Engine.failures, which keeps deleted roles until the next term.
-const maxFailedRoles = 4096
+// maxFailedRoles limits each vault's entries in Engine.failures, which keeps deleted roles until the
+// next term.
+const maxFailedRoles = 128
 
 // slots is a semaphore that limits one vault's concurrent calls to database servers.
 type slots struct {
@@ -95,7 +96,8 @@ func New(cfg Config) *Engine {
 	cfg.BatchSize = min(cmp.Or(cfg.BatchSize, 64), fsm.MaxLeaseBatch)
 	cfg.MinInterval = cmp.Or(cfg.MinInterval, 200*time.Millisecond)
 	return &Engine{
-		cfg: cfg, log: cfg.Logger.With("component", "lease"), slots: map[string]*slots{}, failures: map[string]failure{},
+		cfg: cfg, log: cfg.Logger.With("component", "lease"), slots: map[string]*slots{},
+		failures: map[string]map[string]failure{},
 	}
 }
 
@@ -173,16 +175,23 @@ func (e *Engine) Create(
 	err := e.call(ctx, role, admin, func(ctx context.Context, users target.Users) error {
 		return users.Create(ctx, user)
 	})
+	e.recordOutcome(ctx, role, err)
+	return err
+}
+
+// recordOutcome updates e.failures with the result of creating a user.
+func (e *Engine) recordOutcome(ctx context.Context, role fsm.LeaseRole, err error) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	switch name := role.Vault + "/" + role.Name; {
+	switch failed := e.failures[role.Vault]; {
 	case err == nil:
-		delete(e.failures, name)
+		delete(failed, role.Name)
 	case ctx.Err() != nil || errors.Is(err, target.ErrBusy): // the client has left, or will try again
-	case len(e.failures) < maxFailedRoles:
-		e.failures[name] = failure{role.Revision, e.SafeMessage(err)}
+	case failed == nil:
+		e.failures[role.Vault] = map[string]failure{role.Name: {role.Revision, e.SafeMessage(err)}}
+	case len(failed) < maxFailedRoles:
+		failed[role.Name] = failure{role.Revision, e.SafeMessage(err)}
 	}
-	return err
 }
 
 // LastFailure returns why the last call of Create for a role failed, in the form of SafeMessage. It
@@ -193,7 +202,7 @@ func (e *Engine) LastFailure(role fsm.LeaseRole) string {
 	}
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	if f := e.failures[role.Vault+"/"+role.Name]; f.revision == role.Revision {
+	if f := e.failures[role.Vault][role.Name]; f.revision == role.Revision {
 		return f.message
 	}
 	return ""
