@@ -122,6 +122,22 @@ func testDiskFull(t *testing.T) {
 	}
 	w.progress(t, 50)
 
+	// When only the leader has space, it keeps its followers' reserve for the commands that can use
+	// it. This comes before the large records, whose compaction would use up that reserve.
+	leader := c.Leader()
+	for _, n := range c.Nodes {
+		if n == first || n == leader {
+			continue
+		}
+		free := fill(n, 1<<20)
+		c.Await("a leader with space rejects records", func() bool { return n.Status().Disk.Low && w.rejected() })
+		if _, err := leader.Term().Propose(t.Context(), &fsm.Tick{}); err != nil || leader.Status().Disk.Low {
+			t.Errorf("a command that can use the reserve: %v; the leader's disk: %+v", err, leader.Status().Disk)
+		}
+		free()
+	}
+	w.progress(t, 20)
+
 	// The node with the full disk keeps replicating until its disk reserve is used up, and then
 	// stops. It acknowledges only what it has stored. Write large records, which use up the reserve
 	// quickly (tens of MiB per second on this file system).
@@ -133,22 +149,13 @@ func testDiskFull(t *testing.T) {
 	}
 	w.size.Store(100)
 
-	// When only the leader has space, it keeps the reserve of the last follower for the commands
-	// that can use it. The large records may still be flushed, and a node halts if a flush fails,
-	// so leave room for that.
-	leader := c.Leader()
+	// When all disks are full, writes are rejected with an explicit error. The large records may
+	// still be flushed, and a node halts if a flush fails, so leave room for that.
 	for _, n := range c.Nodes {
-		if n != first && n != leader {
+		if n != first {
 			empty = append(empty, fill(n, 1<<20))
 		}
 	}
-	c.Await("a leader with space rejects records", func() bool { return w.rejected() })
-	if _, err := leader.Term().Propose(t.Context(), &fsm.Tick{}); err != nil || leader.Status().Disk.Low {
-		t.Errorf("a command that can use the reserve: %v; the leader's disk: %+v", err, leader.Status().Disk)
-	}
-
-	// When all disks are full, writes are rejected with an explicit error.
-	empty = append(empty, fill(leader, 1<<20))
 	for _, n := range c.Nodes {
 		c.Await(n.ID+" has measured its disk", func() bool { return n.Status().Disk.Low })
 	}
