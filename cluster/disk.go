@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/hizo/hizo/cluster/internal/replica"
+	"github.com/hizo/hizo/cluster/peerpb"
 )
 
 // diskTransferInterval is the interval between attempts to transfer leadership while disk space is
@@ -32,28 +33,41 @@ func (n *Node) diskLoop() {
 	}
 }
 
-// checkVoterDisks updates n.quorumLow and n.quorumFull from the reports of the other voters. A
-// voter without a report may be down, so it cannot make up for another voter that lacks space.
+// checkVoterDisks updates n.quorumLow and n.quorumFull from the reports of the other voters.
 func (n *Node) checkVoterDisks() {
-	var low, full, silent, spare int
+	var reports []*peerpb.Report
 	if n.IsLeader() {
-		voters := n.replica.Voters()
-		spare = (len(voters) - 1) / 2 // voters that a quorum can do without
-		for _, id := range voters {
+		for _, id := range n.replica.Voters() {
 			report := n.membership.Observed(id).Report
-			if report == nil && id != n.cfg.ID {
-				silent++
+			if report == nil && id == n.cfg.ID {
+				report = &peerpb.Report{} // the leader is up, and admit checks its disk separately
 			}
-			if report.GetDiskLow() {
-				low++
-			}
-			if report.GetDiskFull() {
-				full++
-			}
+			reports = append(reports, report)
 		}
 	}
-	n.quorumLow.Store(low > 0 && low+silent > spare)
-	n.quorumFull.Store(full > spare)
+	low, full := quorumLacksSpace(reports)
+	n.quorumLow.Store(low)
+	n.quorumFull.Store(full)
+}
+
+// quorumLacksSpace reports whether every quorum includes a voter whose disk is low, or full. It
+// takes one report per voter. A voter without a report (nil) may be down, so it cannot make up for
+// another voter that is low. But it may also be up, so it never blocks an administrator.
+func quorumLacksSpace(reports []*peerpb.Report) (isLow, isFull bool) {
+	var low, full, silent int
+	for _, report := range reports {
+		if report == nil {
+			silent++
+		}
+		if report.GetDiskLow() {
+			low++
+		}
+		if report.GetDiskFull() {
+			full++
+		}
+	}
+	spare := (len(reports) - 1) / 2 // voters that a quorum can do without
+	return low > 0 && low+silent > spare, full > spare
 }
 
 // admit returns ErrDiskFull if a leader must not propose a command, for lack of space on its own

@@ -29,6 +29,7 @@ import (
 	"github.com/hizo/hizo/api/auth/issuer/issuertest"
 	"github.com/hizo/hizo/api/encryptedvar"
 	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/ratelimit"
 	"github.com/hizo/hizo/cluster"
 	"github.com/hizo/hizo/cluster/clustertest"
 	"github.com/hizo/hizo/cluster/lease"
@@ -36,6 +37,7 @@ import (
 	"github.com/hizo/hizo/cluster/target"
 	"github.com/hizo/hizo/crypto/hybrid"
 	"github.com/hizo/hizo/crypto/secret"
+	"github.com/hizo/hizo/transport/limit"
 )
 
 func must[T any](v T, err error) T {
@@ -147,6 +149,8 @@ func startLab(t *testing.T, idp *issuertest.Provider, change func(*apitest.Optio
 			})
 		},
 		Configure: func(c *api.Config) { c.Rotations = rotations },
+		// Denials above the rate limit are logged later, by a timer that differs between two clusters.
+		Limits: api.Limits{Rates: ratelimit.Config{Denials: limit.Rate{Every: 1, Burst: 1 << 20}}},
 	}
 	if change != nil {
 		change(&opts)

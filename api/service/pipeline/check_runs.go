@@ -68,7 +68,8 @@ func (c *pipelineCheck) newestRuns(
 		if err != nil {
 			return nil, err
 		}
-		if c.isOfPipeline(rec) {
+		// A record without a resource only counts rate-limited calls, so it describes no run.
+		if rec.Resource != "" && c.isOfPipeline(rec) {
 			run := &checkedRun{TimeUnix: rec.Time / 1000, Principal: rec.Principal, Sequence: rec.Seq}
 			if key := [2]string{rec.Principal, describe(rec, run)}; !seen[key] {
 				seen[key], runs = true, append(runs, run)
