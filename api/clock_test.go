@@ -1,6 +1,7 @@
 package api_test
 
 import (
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -67,6 +68,9 @@ func TestCorrectionOpensNoEncryptedVariable(t *testing.T) {
 	must(p.owner.Pipelines().RevokeEncryptedVariable(ctx, &hizov1.RevokeEncryptedVariableRequest{
 		Vault: "ml", Name: "train", Encrypted: revoked,
 	}))
+	c.Workload("ml/stored", "")
+	p.create("stored", "stored")
+	p.mustSet("stored", "A="+encryptUntil(t, p.key("stored"), "A", "x", time.Now().Add(5*time.Minute).Unix()))
 
 	clock.Advance(10 * time.Minute) // less than the lifetime of the tokens
 	c.Vault("ahead")
@@ -76,6 +80,9 @@ func TestCorrectionOpensNoEncryptedVariable(t *testing.T) {
 	const denied = hizov1.ReasonPermissionDenied
 	p.rejected("revoked", p.train, encrypted("A", revoked), denied, "counts as expired")
 	p.rejected("expired", p.train, encrypted("A", expired), denied, "counts as expired")
+	if got := namesWith(t, c.Engineer, hizov1.PipelineNotReady); !slices.Equal(got, []string{"ml/stored"}) {
+		t.Errorf("pipelines that the status reports as not ready: %q", got)
+	}
 	p.rejected("its key had ended", p.train, encrypted("A", ofOldKey), denied, "expired at")
 	rotate()
 	must(fetch(ctx, p.train, encrypted("A", lasting)))

@@ -12,6 +12,9 @@ import (
 // low.
 const diskTransferInterval = 2 * time.Second
 
+// voterSilence is how long a voter must be unreachable before the leader stops counting on its disk.
+const voterSilence = 10 * time.Second
+
 // diskLoop measures free space until the node closes. While the disk is nearly full, a leader tries
 // to transfer leadership.
 func (n *Node) diskLoop() {
@@ -39,8 +42,8 @@ func (n *Node) checkVoterDisks() {
 	if n.IsLeader() {
 		for _, id := range n.replica.Voters() {
 			report := n.membership.Observed(id).Report
-			if report == nil && id == n.cfg.ID {
-				report = &peerpb.Report{} // the leader is up, and admit checks its disk separately
+			if report == nil && n.membership.Health.UnreachableFor(id, time.Now()) < voterSilence {
+				report = &peerpb.Report{} // a slow voter, or the leader, whose disk admit checks itself
 			}
 			reports = append(reports, report)
 		}

@@ -166,21 +166,22 @@ func (s *survey) checkPipelines() error {
 			return err
 		}
 		failed = cmp.Or(failed, s.checkReadiness(name, &p))
-		for _, v := range p.Variables {
-			if item := s.expiringVariable(name, v); item != nil {
-				s.add(item)
-			}
+		if item := s.expiringVariable(name, p.Variables); item != nil {
+			s.add(item)
 		}
 	}
 	return failed
 }
 
-func (s *survey) expiringVariable(pipeline string, v fsm.PipelineVariable) *attention.Item {
-	encrypted, err := encryptedvar.Parse(string(v.Encrypted))
-	if err != nil {
-		return nil // the variable has no stored encrypted value
+// expiringVariable returns an item for the encrypted variable that expires first, if it does soon.
+// One item per pipeline limits the memory of a call.
+func (s *survey) expiringVariable(pipeline string, variables []fsm.PipelineVariable) *attention.Item {
+	what, show, expires := "", "hizo pipeline show "+pipeline, int64(math.MaxInt64)
+	for _, v := range variables {
+		if encrypted, err := encryptedvar.Parse(string(v.Encrypted)); err == nil && encrypted.Expires*1000 < expires {
+			what, expires = "The encrypted variable "+v.Name, encrypted.Expires*1000
+		}
 	}
-	what, show, expires := "The encrypted variable "+v.Name, "hizo pipeline show "+pipeline, encrypted.Expires*1000
 	switch {
 	case s.Now >= expires:
 		return hizov1.PipelineVariableExpiring.Failure(pipeline, what+" has expired. Encrypt it again.", show).

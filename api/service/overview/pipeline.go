@@ -147,7 +147,12 @@ func (r *readiness) isRevoked(v fsm.PipelineVariable) bool {
 	}
 	p, id := r.pipeline, encrypted.ID()
 	key, ok := p.Key(encrypted.KeyID[:])
-	return !ok || key.Until != 0 && r.Now >= key.Until ||
+	if !ok {
+		return true
+	}
+	// The mark records what had expired before cluster time was set back.
+	mark := r.Store.KeyMark(p.Vault, p.Name, key.ID)
+	return key.Until != 0 && r.Now >= key.Until || mark.Ended || mark.Latest >= encrypted.Expires*1000 ||
 		r.Store.Index(fsm.ObjEncryptedVariableRevocation(p.Vault, p.Name, id[:])) != 0
 }
 

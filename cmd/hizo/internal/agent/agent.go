@@ -150,7 +150,7 @@ func (a *Agent) Run(ctx context.Context) (int, error) {
 		cached = !until.IsZero()
 	}
 	a.acks = values.NewAcknowledger(ctx, a.source, said, a.note)
-	if err = a.update(set, until); err != nil && !a.canWaitForSpace() {
+	if err = a.update(set, until); err != nil && !a.canWaitForFiles(set) {
 		return 0, err
 	}
 	a.retryAfter(err)
@@ -161,19 +161,21 @@ func (a *Agent) Run(ctx context.Context) (int, error) {
 	return a.follow(ctx, set, values.Follow(ctx, a.source, cached, a.note))
 }
 
-// canWaitForSpace reports whether the agent should start although some files were not written. That
-// requires a full disk as the only cause. An agent that serves nothing and only runs a command
-// fails instead, like `hizo run`.
-func (a *Agent) canWaitForSpace() bool {
-	serves := a.socket != nil || len(a.servers) > 0 || len(a.cfg.Connect) > 0
-	return (serves || a.cfg.Command == nil) &&
-		!slices.ContainsFunc(a.files, func(f *file) bool { return f.failure != nil && !isDiskFull(f.failure) })
+// canWaitForFiles reports whether the agent should start although some files were not written. Each
+// of them must be waiting for a lease, an upstream or disk space. An agent that serves nothing and
+// only runs a command does not wait for disk space, like `hizo run`.
+func (a *Agent) canWaitForFiles(set *values.Set) bool {
+	serves := a.socket != nil || len(a.servers) > 0 || len(a.cfg.Connect) > 0 || a.cfg.Command == nil
+	return !slices.ContainsFunc(a.files, func(f *file) bool {
+		return f.failure != nil && !slices.ContainsFunc(set.Unavailable, f.template.Uses) &&
+			(!serves || !isDiskFull(f.failure))
+	})
 }
 
 // commandMustWait reports whether a variable or a file is missing for the command's first start.
 func (a *Agent) commandMustWait(set *values.Set) bool {
-	return a.cfg.Command != nil &&
-		(len(set.Unavailable) > 0 || slices.ContainsFunc(a.files, func(f *file) bool { return f.failure != nil }))
+	return a.cfg.Command != nil && (len(a.cfg.Command.usedValues(set).Unavailable) > 0 ||
+		slices.ContainsFunc(a.files, func(f *file) bool { return f.failure != nil }))
 }
 
 // follow is the agent's main loop. It delivers each new set of values that arrives on `news`; `set`

@@ -434,6 +434,30 @@ func TestStartsWhileTheClusterIsUnreachable(t *testing.T) {
 	src.hears(t, "map[ml/db:5]")
 }
 
+// Leases are not cached. An agent that starts from its cache must serve its other files, and must
+// not start its command without the lease.
+func TestStartsFromTheCacheWithoutALease(t *testing.T) {
+	dir := cacheDirs(t)
+	cfg := configure(t, dir, cached)
+	cfg.Command = &CommandConfig{}
+	a, err := New(Options{Config: cfg, CA: []byte("ca"), Log: slog.New(slog.DiscardHandler)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	leased := offline(set(1, "one", "a"))
+	leased.Values[0].Leased = true
+	if err := a.updateCache(leased); err != nil {
+		t.Fatal(err)
+	}
+	got, _, err := a.loadCache(errAway)
+	if err != nil || !a.commandMustWait(got) {
+		t.Errorf("the command starts with %+v, %v", got, err)
+	}
+	if err := a.updateFiles(got); err == nil || !a.canWaitForFiles(got) {
+		t.Errorf("the agent does not wait for the lease: %v", err)
+	}
+}
+
 // If the cluster responds but a lease is unavailable, the cache must not bring back old values.
 func TestPartialFetchReplacesTheCache(t *testing.T) {
 	dir := cacheDirs(t)

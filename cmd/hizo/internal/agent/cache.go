@@ -11,6 +11,7 @@ import (
 	"io"
 	"io/fs"
 	"os"
+	"slices"
 	"time"
 
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
@@ -49,6 +50,7 @@ type stored struct {
 	Fetched int64         `json:"fetched"` // Unix seconds
 	Expires int64         `json:"expires"`
 	Values  []storedValue `json:"values"`
+	Missing []string      `json:"missing,omitempty"` // variables whose values are not in the cache
 }
 
 type storedValue struct {
@@ -157,12 +159,13 @@ func (c *cache) store(set *values.Set) error {
 		}
 	}
 	now := c.now()
-	s := stored{Fetched: now.Unix(), Expires: now.Add(most).Unix()}
+	s := stored{Fetched: now.Unix(), Expires: now.Add(most).Unix(), Missing: slices.Clone(set.Unavailable)}
 	for _, v := range set.Values {
-		if v.Leased {
-			continue // do not cache leased credentials, which are revoked when the agent exits
+		if v.Leased { // do not cache leased credentials, which are revoked when the agent exits
+			s.Missing = append(s.Missing, v.Name)
+		} else {
+			s.Values = append(s.Values, toStored(v))
 		}
-		s.Values = append(s.Values, toStored(v))
 	}
 	plain, err := json.Marshal(s)
 	if err != nil {
@@ -223,7 +226,7 @@ func (c *cache) decode(b []byte) (*values.Set, time.Time, error) {
 	if !now.Before(expires) || now.Add(time.Minute).Before(time.Unix(s.Fetched, 0)) {
 		return nil, time.Time{}, errors.Join(errCacheExpired, c.drop())
 	}
-	set := &values.Set{Offline: time.Duration(s.Expires-s.Fetched) * time.Second}
+	set := &values.Set{Offline: time.Duration(s.Expires-s.Fetched) * time.Second, Unavailable: s.Missing}
 	for _, v := range s.Values {
 		set.Values = append(set.Values, v.value())
 	}

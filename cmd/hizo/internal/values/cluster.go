@@ -116,7 +116,8 @@ func (c *Cluster) setCredentials(credentials map[name.LeaseReference]secret.Byte
 }
 
 // leaseWait is how long a Fetch of a running job waits for new leases. It limits how long a
-// database that does not respond can delay the other values. It is shorter than confirmTimeout.
+// database that does not respond can delay the other values. Together with denialWait, it is
+// shorter than confirmTimeout.
 const leaseWait = 3 * time.Second
 
 // resolver is the state of one Fetch while it resolves the variables.
@@ -147,7 +148,7 @@ func (c *Cluster) fetch(ctx context.Context) (*Set, error) {
 		}
 	}
 	if c.leases != nil && (err == nil || IsDenial(err)) {
-		c.leases.dropDenied(ctx)
+		c.leases.dropDenied()
 	}
 	if err != nil {
 		return nil, err

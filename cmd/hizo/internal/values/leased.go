@@ -170,23 +170,42 @@ func (l *Leases) signal() {
 	}
 }
 
-// dropDenied asks the cluster whether each current lease is still allowed, by renewing it. It drops
-// the leases that are denied, and wipes the credentials of all leases that are not current. It must
-// not be called concurrently with any use of the credentials.
-func (l *Leases) dropDenied(ctx context.Context) {
+// denialWait is how long dropDenied waits. The cluster denies a renewal before it contacts the
+// database, so a renewal that takes longer is usually waiting for the database.
+const denialWait = time.Second
+
+// dropDenied asks the cluster whether each current lease is still allowed, by renewing it, and
+// drops the leases that are denied. After denialWait, the renewals continue in the background. It
+// also wipes the credentials of all leases that are not current, so it must not be called
+// concurrently with any use of the credentials.
+func (l *Leases) dropDenied() {
+	var running []chan struct{}
+	l.mu.Lock()
+	for role, set := range l.held {
+		done, id := make(chan struct{}), set.Leases()[0].GetId()
+		running = append(running, done)
+		l.keeping.Go(func() {
+			defer close(done)
+			if client.IsDenial(withRelogin(l.cluster, func() error {
+				_, err := l.service.Renew(l.baseCtx, &hizov1.RenewLeaseRequest{Id: id})
+				return err
+			})) {
+				l.Drop(role, set)
+			}
+		})
+	}
+	l.mu.Unlock()
+	ctx, cancel := context.WithTimeout(l.baseCtx, denialWait)
+	defer cancel()
+	for _, done := range running {
+		select {
+		case <-done:
+		case <-ctx.Done():
+		}
+	}
 	l.mu.Lock()
 	held, all := maps.Clone(l.held), slices.Clone(l.all)
 	l.mu.Unlock()
-	for role, set := range held {
-		err := withRelogin(l.cluster, func() error {
-			_, err := l.service.Renew(ctx, &hizov1.RenewLeaseRequest{Id: set.Leases()[0].GetId()})
-			return err
-		})
-		if client.IsDenial(err) {
-			l.Drop(role, set)
-			delete(held, role)
-		}
-	}
 	for _, set := range all {
 		if !slices.Contains(slices.Collect(maps.Values(held)), set) {
 			set.Wipe()

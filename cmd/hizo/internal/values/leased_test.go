@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"net/http/httptest"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -23,7 +24,8 @@ import (
 type databases struct {
 	hizov1.LeaseServiceClient
 	issued  map[string]int
-	outcome chan error // if not nil, requests for the role x wait for their outcome
+	outcome chan error  // if not nil, requests for the role x wait for their outcome
+	hangs   atomic.Bool // whether renewals never finish
 }
 
 func (d *databases) Issue(
@@ -51,7 +53,11 @@ func (d *databases) Issue(
 	}, nil
 }
 
-func (*databases) Renew(context.Context, *hizov1.RenewLeaseRequest, ...grpc.CallOption) (*hizov1.Lease, error) {
+func (d *databases) Renew(ctx context.Context, _ *hizov1.RenewLeaseRequest, _ ...grpc.CallOption) (*hizov1.Lease, error) {
+	if d.hangs.Load() {
+		<-ctx.Done()
+		return nil, ctx.Err()
+	}
 	return &hizov1.Lease{}, nil
 }
 
@@ -99,6 +105,12 @@ func TestLeaseOutageAffectsOnlyItsVariables(t *testing.T) {
 			}
 		}
 		expect("failed: false x1 x1 y1")
+		d.hangs.Store(true)
+		start := time.Now()
+		if expect("failed: false x1 x1 y1"); time.Since(start)+leaseWait >= confirmTimeout {
+			t.Errorf("hanging renewals delay the other values by %v", time.Since(start))
+		}
+		d.hangs.Store(false)
 		d.outcome = make(chan error, 1)
 		outage := &client.Error{Reason: hizov1.ReasonTarget}
 		expire()

@@ -90,7 +90,12 @@ func (s *Set) WithParts() (all []Value) {
 // Only returns the subset of values whose variables match the predicate. The subset shares its
 // bytes with s.
 func (s *Set) Only(some func(variable string) bool) *Set {
-	out := &Set{Offline: s.Offline, Denied: s.Denied, Unavailable: s.Unavailable}
+	out := &Set{Offline: s.Offline, Denied: s.Denied}
+	for _, variable := range s.Unavailable {
+		if some(variable) {
+			out.Unavailable = append(out.Unavailable, variable)
+		}
+	}
 	for _, v := range s.Values {
 		if some(v.Name) {
 			out.Values = append(out.Values, v)
