@@ -183,6 +183,7 @@ func (a *Agent) commandMustWait(set *values.Set) bool {
 // the agent reacts immediately if the cluster denies access.
 func (a *Agent) follow(ctx context.Context, set *values.Set, news <-chan *values.Set) (int, error) {
 	var ended chan result // nil until the command has started
+	initial := true       // whether set still holds the initial values, whose reloads must succeed
 	for starting := true; ; {
 		a.startReload(ctx)
 		if starting && a.reloads.running == nil && set.Denied == nil && !a.commandMustWait(set) {
@@ -202,7 +203,7 @@ func (a *Agent) follow(ctx context.Context, set *values.Set, news <-chan *values
 				news = nil
 				continue
 			}
-			set = next
+			set, initial = next, false
 			a.retry.Reset()
 			a.retryAfter(errors.Join(a.updateCache(set), a.update(set, time.Time{})))
 			if a.updates != nil {
@@ -215,7 +216,7 @@ func (a *Agent) follow(ctx context.Context, set *values.Set, news <-chan *values
 			}
 			a.retryAfter(err)
 		case err := <-a.reloads.result:
-			if err = a.finishReload(err); err != nil && starting && ctx.Err() == nil {
+			if err = a.finishReload(err); err != nil && starting && initial && ctx.Err() == nil {
 				return 0, err
 			}
 			a.retryAfter(err)
