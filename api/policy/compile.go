@@ -60,6 +60,7 @@ type Set struct {
 	// byAction lists the rules that can match each action. Built-in rules come first, followed by
 	// custom rules sorted by ID.
 	byAction map[Action][]*rule
+	timed    []*rule // custom rules that read the time
 }
 
 // rule is one permit or forbid statement.
@@ -82,6 +83,8 @@ type rule struct {
 	// matches only if the original rule would match in every context. `wide` matches if the
 	// original rule might match in some context.
 	bounds func() (narrow, wide *rule)
+	// timeTests returns the result of findTimeTests for the conditions. It is set if readsTime is.
+	timeTests func() []*rule
 }
 
 //go:embed shipped
@@ -144,7 +147,10 @@ func Compile(sources []Source) (*Set, error) {
 			return nil, err
 		}
 		for n, p := range list {
-			set.add(newRule(statementID(source.Name, n, len(list)), p), secretActions())
+			r := newRule(statementID(source.Name, n, len(list)), p)
+			if set.add(r, secretActions()); r.readsTime {
+				set.timed = append(set.timed, r)
+			}
 		}
 	}
 	return set, nil
@@ -186,6 +192,14 @@ func newRule(id string, p *cedar.Policy) *rule {
 	}
 	if r.varies {
 		r.bounds = sync.OnceValues(func() (*rule, *rule) { return r.assuming(false), r.assuming(true) })
+	}
+	if r.readsTime {
+		r.timeTests = sync.OnceValue(func() (tests []*rule) {
+			for _, c := range r.tree.Conditions {
+				tests = append(tests, findTimeTests(c.Body)...)
+			}
+			return tests
+		})
 	}
 	return r
 }

@@ -4,9 +4,12 @@ import (
 	"context"
 	"iter"
 	"maps"
+	"math"
 	"slices"
 	"strings"
+	"time"
 
+	"github.com/hizo/hizo/api/encryptedvar"
 	"github.com/hizo/hizo/api/gate"
 	"github.com/hizo/hizo/api/name"
 	"github.com/hizo/hizo/api/policy"
@@ -99,6 +102,39 @@ func (in *Injectable) Unshared(a *gate.Attempt) []string {
 	return slices.DeleteFunc(References(&in.run.Pipeline), func(reference string) bool {
 		return CheckShared(a, reference, in.home) == nil
 	})
+}
+
+// Period returns an opaque text that changes when the mere passing of time may change which values
+// the caller receives at cluster time `at` (Unix milliseconds): when a time condition in a policy
+// changes its result, or when a key or a stored encrypted variable of the caller's pipeline expires.
+// The text is the same until `next`, unless the stored state changes.
+func (in *Injectable) Period(a *gate.Attempt, at int64) (period string, next int64, _ error) {
+	set, err := a.Policies()
+	if err != nil {
+		return "", 0, err
+	}
+	next = math.MaxInt64
+	if period = set.Period(a.Caller.Principal, time.UnixMilli(at)); period != "" {
+		next = at
+	}
+	expires := func(end int64) {
+		if at >= end {
+			period += "expired;"
+		} else {
+			next = min(next, end)
+		}
+	}
+	for _, key := range in.run.Pipeline.Keys {
+		if key.Until != 0 {
+			expires(key.Until)
+		}
+	}
+	for _, v := range in.run.Pipeline.Variables {
+		if encrypted, err := encryptedvar.Parse(string(v.Encrypted)); err == nil {
+			expires(encrypted.Expires * 1000)
+		}
+	}
+	return period, next, nil
 }
 
 // Candidates yields, in order, each secret that the caller might be allowed to inject, with the

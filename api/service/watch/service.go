@@ -234,10 +234,15 @@ type access struct {
 	reads    []fsm.Read      // for injectable secrets: the caller's token, pipeline and policies
 	shares   []fsm.ShareName // for injectable secrets: see grant.Injectable.Shares
 	unshared []string        // for the pipeline: see grant.Injectable.Unshared
+	// periods holds grant.Injectable.Period for this node's clock, and for the time of the last log
+	// entry. The first changes promptly. But if this node's clock is ahead, the leader may still
+	// allow the client's next fetch, so the client must resync again when the second changes.
+	periods [2]string
 }
 
 func (a *access) equal(b *access) bool {
-	return slices.Equal(a.reads, b.reads) && slices.Equal(a.shares, b.shares) && slices.Equal(a.unshared, b.unshared)
+	return slices.Equal(a.reads, b.reads) && slices.Equal(a.shares, b.shares) &&
+		slices.Equal(a.unshared, b.unshared) && a.periods == b.periods
 }
 
 // Watch streams events until the caller loses the permission to see them.
@@ -365,8 +370,8 @@ func (k *watch) follow(ctx context.Context) error {
 				return err
 			}
 		}
-		// Policies and vault shares also determine which values the pipeline's runs receive, so
-		// tell the client to resync when they change.
+		// Policies, vault shares and the time also determine which values the pipeline's runs
+		// receive, so tell the client to resync when they change.
 		changed := k.result.Store.Index(fsm.ObjPolicies)
 		if k.pipeline && (changed > k.policiesAt || !k.checked.equal(&k.sent)) {
 			k.policiesAt = max(k.policiesAt, changed)
@@ -448,7 +453,9 @@ func (k *watch) filterEvents(ctx context.Context, events []fsm.Event) ([]*hizov1
 	if err != nil {
 		return nil, err
 	}
-	k.trackAccess(a)
+	if err := k.trackAccess(a); err != nil {
+		return nil, err
+	}
 	var matched []*hizov1.WatchResponse_Event
 	for i := range events {
 		e := &events[i]
@@ -466,7 +473,7 @@ func (k *watch) filterEvents(ctx context.Context, events []fsm.Event) ([]*hizov1
 }
 
 // trackAccess records the result of a permission check, and when the check must be repeated.
-func (k *watch) trackAccess(a *gate.Attempt) {
+func (k *watch) trackAccess(a *gate.Attempt) error {
 	switch {
 	case k.pipeline:
 		k.checked.unshared = k.job.Unshared(a)
@@ -475,6 +482,17 @@ func (k *watch) trackAccess(a *gate.Attempt) {
 		k.checked.shares = k.job.Shares(a)
 	}
 	k.readSet, k.alarm.recheck = a.Validity()
+	if !k.pipeline && !k.injectable {
+		return nil
+	}
+	for i, at := range []int64{a.Now, a.Store.Time()} {
+		period, next, err := k.job.Period(a, at)
+		if err != nil {
+			return err
+		}
+		k.checked.periods[i], k.alarm.recheck = period, min(k.alarm.recheck, next)
+	}
+	return nil
 }
 
 // matchesEvent reports whether an event belongs to the stream.

@@ -18,8 +18,7 @@ import (
 // TTLs of cached responses.
 const (
 	// keepWatched is the TTL while the agent receives change events from the cluster. An event
-	// invalidates the affected entries at once. A TTL is still needed, because a time-based policy
-	// can withdraw access without any event.
+	// invalidates the affected entries at once. The TTL only limits the effect of a missed event.
 	keepWatched   = 15 * time.Minute
 	keepUnwatched = 10 * time.Second
 	keepAtLeast   = time.Second // TTL of errors, and minimum interval between forced refreshes

@@ -9,16 +9,33 @@ import (
 	"time"
 
 	"github.com/hizo/hizo/api/client"
+	"github.com/hizo/hizo/api/encryptedvar"
 	"github.com/hizo/hizo/api/hizov1"
 )
 
 // watchSecrets is the maximum number of secrets in one watch.
 const watchSecrets = 64
 
-// refetchEvery is the longest time between two fetches. Watches do not report every loss of access,
-// for example the expiry of an encrypted variable. This interval limits how long the values stay in
-// use in such a case.
+// refetchEvery is the longest time between two fetches. It limits how long the values stay in use
+// if a watch fails to report a loss of access.
 const refetchEvery = time.Hour
+
+// refetchAfter returns how long to wait before fetching the values even though no watch has
+// reported a change.
+func (c *Cluster) refetchAfter() time.Duration {
+	// If offline use is allowed, refetch after half of the offline period, because each fetch
+	// restarts that period.
+	wait := min(refetchEvery, cmp.Or(c.offline/2, refetchEvery))
+	// The cluster does not store the job's own encrypted variables, so no watch reports their
+	// expiry. If this machine's clock is ahead, the fetch still succeeds. The absolute value then
+	// doubles the wait each time.
+	for _, w := range c.job.Wants {
+		if v, err := encryptedvar.Parse(w.Encrypted); err == nil {
+			wait = min(wait, max(retryFirst, time.Until(time.Unix(v.Expires, 0)).Abs()))
+		}
+	}
+	return wait
+}
 
 // stream merges the events of several watches: the watches on the secrets and the watch on the
 // pipeline.
@@ -52,9 +69,7 @@ func (c *Cluster) Await(ctx context.Context) error {
 		if c.stream == nil {
 			c.stream = c.open(secrets)
 		}
-		// If offline use is allowed, refetch after half of the offline period, because each fetch
-		// restarts that period.
-		changes, refetch = c.stream.changes, time.After(min(refetchEvery, cmp.Or(c.offline/2, refetchEvery)))
+		changes, refetch = c.stream.changes, time.After(c.refetchAfter())
 	}
 	var leaseChanged <-chan struct{}
 	if c.leases != nil {
