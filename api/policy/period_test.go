@@ -20,7 +20,8 @@ func TestPeriod(t *testing.T) {
 		`{all: context}.all.time < ` + noon:                                                  perMinute,
 	} {
 		for _, clause := range []string{"when", "unless"} {
-			set := compile(t, Source{"p", `permit(principal is Hizo::Workload, action, resource) ` + clause + ` {` + when + `};`})
+			text := `permit(principal is Hizo::Workload, action, resource) ` + clause + ` {` + when + `};`
+			set := compile(t, Source{"p", text})
 			r, changes := inject("db"), 0
 			r.Time = time.Date(2030, 1, 1, 0, 0, 0, 0, time.UTC)
 			period, allowed := set.Period(train, r.Time), set.Decide(r).Allowed
@@ -29,11 +30,11 @@ func TestPeriod(t *testing.T) {
 				if next := set.Period(train, r.Time); next != period {
 					period, allowed, changes = next, set.Decide(r).Allowed, changes+1
 				} else if set.Decide(r).Allowed != allowed {
-					t.Fatalf("%s {%s}: the decision changes at %v, but the period does not", clause, when, r.Time)
+					t.Fatalf("%s: the decision changes at %v, but the period does not", text, r.Time)
 				}
 			}
 			if other := set.Period(alice, r.Time); changes != want || other != "" {
-				t.Errorf("%s {%s}: %d changes, want %d; period of another principal: %q", clause, when, changes, want, other)
+				t.Errorf("%s: %d changes, want %d; period of another principal: %q", text, changes, want, other)
 			}
 		}
 	}

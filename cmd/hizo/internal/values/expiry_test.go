@@ -106,7 +106,8 @@ func TestExpiryReachesRunningJobs(t *testing.T) {
 	if got := onDemand().Kind; got != client.ChangeReset {
 		t.Errorf("the watch of injectable secrets reports %q", got)
 	}
-	if got := watch("forbid-inject", client.WatchConfig{Pipeline: true, Cursor: cursor})().Kind; got != client.ChangeReset {
+	resumed := watch("forbid-inject", client.WatchConfig{Pipeline: true, Cursor: cursor})
+	if got := resumed().Kind; got != client.ChangeReset {
 		t.Errorf("a watch that resumes after the expiry reports %q", got)
 	}
 	for name, src := range sources {
