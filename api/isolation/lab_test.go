@@ -133,7 +133,7 @@ type team struct {
 func startLab(t *testing.T, idp *issuertest.Provider, change func(*apitest.Options)) *lab {
 	l := &lab{
 		t: t, idp: idp, spiffe: issuertest.NewTrustDomain(t, "example.org"), network: &clustertest.MemoryNetwork{},
-		servers: &servers{calls: map[string][]string{}}, tokens: map[string]string{},
+		servers: &servers{calls: map[string][]string{}, hung: map[string]chan struct{}{}}, tokens: map[string]string{},
 	}
 	rotations := rotate.New(rotate.Config{Targets: map[string]target.Target{"postgresql": l.servers}})
 	opts := apitest.Options{
@@ -315,7 +315,17 @@ func startPair(t *testing.T, idp *issuertest.Provider, observer func(*lab) *team
 // target.Users, and records the calls that it receives.
 type servers struct {
 	mu    sync.Mutex
-	calls map[string][]string // by host
+	calls map[string][]string      // by host
+	hung  map[string]chan struct{} // by host; calls to the host wait until the channel is closed
+}
+
+// hang makes the calls to a host wait until `resume` is called.
+func (s *servers) hang(host string) (resume func()) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	hung := make(chan struct{})
+	s.hung[host] = hung
+	return sync.OnceFunc(func() { close(hung) })
 }
 
 func (s *servers) record(config map[string]string, step string, values ...target.Value) error {
@@ -325,8 +335,12 @@ func (s *servers) record(config map[string]string, step string, values ...target
 		}
 	}
 	s.mu.Lock()
-	defer s.mu.Unlock()
 	s.calls[config["host"]] = append(s.calls[config["host"]], step)
+	hung := s.hung[config["host"]]
+	s.mu.Unlock()
+	if hung != nil {
+		<-hung
+	}
 	return nil
 }
 

@@ -169,6 +169,7 @@ func TestEveryMethod(t *testing.T) {
 			full.a.perform(r, cmp.Or(r.by, anonymous))
 			settleAfter(r)
 		}
+		full.checkMonitoringRoutes()
 		for _, r := range lastClusterRows {
 			full.checkClusterRow(r)
 		}

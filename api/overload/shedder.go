@@ -85,6 +85,13 @@ func (s *Shedder) Admit(ctx context.Context, principal string) (done func(), ok 
 	return func() { s.finish(principal, began) }, true
 }
 
+// Running returns the number of admitted calls that have not finished.
+func (s *Shedder) Running() int {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.running
+}
+
 // finish records the end of a call, and adjusts the limit.
 func (s *Shedder) finish(principal string, began time.Time) {
 	now := time.Now()

@@ -87,7 +87,9 @@ func (s *Server) interceptUnary(
 			s.gate.CountRejected(gate.ClientAddr(ctx), a.principal, gate.TooManyCalls)
 			return nil, apierror.New(hizov1.ReasonOverloaded)
 		}
-		defer done()
+		var endCall func()
+		ctx, endCall = request.BeginCall(ctx, s.serverWaits, func() { done(); a.turn.end() })
+		defer endCall()
 	}
 	if out, err = handler(gate.WithRequest(ctx, info.FullMethod, req), req); err != nil {
 		return nil, err

@@ -92,6 +92,7 @@ type Server struct {
 	resumed         *limit.Pacer // paces the calls that have waited for a leader
 	queues          connQueues
 	shedder         *overload.Shedder
+	serverWaits     request.Slots // see request.WaitForServer
 	grpc            *grpc.Server
 
 	// The following fields serve HTTP, and are read-only after New.
@@ -144,6 +145,8 @@ func New(c Config) *Server {
 	}
 	s.unauthenticated = newUnauthenticatedLimits(&s.limits, s.knownNetworks)
 	s.resumed, s.shedder = limit.NewPacer(), overload.NewShedder()
+	s.serverWaits = request.NewSlots(s.limits.ServerWaits, max(1, s.limits.ServerWaits/4),
+		"too many calls are waiting for other servers")
 	s.queues = newConnQueues(&s.limits, s.knownNetworks)
 	promauto.With(c.Metrics).NewCounterFunc(prometheus.CounterOpts{
 		Name: "hizo_issuer_fetch_failures_total", Help: "Failed fetches of the public keys of identity providers.",

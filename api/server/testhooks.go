@@ -24,6 +24,9 @@ func HooksForTest(s *Server) TestHooks { return TestHooks{s} }
 // Incoming returns the bytes reserved for the requests of authenticated clients.
 func (h TestHooks) Incoming() int { return h.s.incoming.Used() }
 
+// ShedderCalls returns the number of calls that count against the load shedder's limit.
+func (h TestHooks) ShedderCalls() int { return h.s.shedder.Running() }
+
 // Begin admits an unauthenticated call from the given address. If the `whole` argument is true,
 // Begin also marks the request as completely received.
 func (h TestHooks) Begin(ctx context.Context, from net.IP, method string, whole bool) (context.Context, error) {

@@ -24,6 +24,7 @@ import (
 	"log/slog"
 	mathrand "math/rand/v2"
 	"net"
+	"strings"
 	"sync"
 	"time"
 
@@ -172,7 +173,7 @@ func (e *Engine) Create(
 ) error {
 	user := userOf(role, l, admin)
 	user.Password = password
-	err := e.call(ctx, role, admin, func(ctx context.Context, users target.Users) error {
+	err := e.call(ctx, role, holderVault(l), admin, func(ctx context.Context, users target.Users) error {
 		return users.Create(ctx, user)
 	})
 	e.recordOutcome(ctx, role, err)
@@ -214,7 +215,7 @@ func (e *Engine) Renew(ctx context.Context, n cluster.Leader, role fsm.LeaseRole
 	t := cluster.NewTerm(n, 0, time.Now)
 	current, unreadable := admin(ctx, t, role, 0, "to renew a user of "+role.Vault+"/"+role.Name)
 	defer current.Wipe()
-	return e.call(ctx, role, current, func(ctx context.Context, users target.Users) error {
+	return e.call(ctx, role, holderVault(l), current, func(ctx context.Context, users target.Users) error {
 		err := unreadable
 		if err == nil {
 			err = users.Renew(ctx, userOf(role, l, current))
@@ -231,7 +232,7 @@ func (e *Engine) DryRun(ctx context.Context, role fsm.LeaseRole, admin Admin) er
 	user := userOf(role, fsm.Lease{Expires: time.Now().UnixMilli()}, admin)
 	user.Name, user.Password = NewUser(id)
 	defer user.Password.Wipe()
-	return e.call(ctx, role, admin, func(ctx context.Context, users target.Users) error {
+	return e.call(ctx, role, role.Vault, admin, func(ctx context.Context, users target.Users) error {
 		return target.DryRunUser(ctx, users, user)
 	})
 }
@@ -239,7 +240,7 @@ func (e *Engine) DryRun(ctx context.Context, role fsm.LeaseRole, admin Admin) er
 // Drop drops the user of a lease immediately. A request handler calls it if the user was created
 // but the lease could not be committed.
 func (e *Engine) Drop(ctx context.Context, role fsm.LeaseRole, l fsm.Lease, admin Admin) error {
-	return e.call(ctx, role, admin, func(ctx context.Context, users target.Users) error {
+	return e.call(ctx, role, holderVault(l), admin, func(ctx context.Context, users target.Users) error {
 		return users.Drop(ctx, userOf(role, l, admin))
 	})
 }
@@ -275,13 +276,23 @@ func (e *Engine) acquire(ctx context.Context, name string, size int, timeout <-c
 	}
 }
 
+// holderVault returns the vault of the workload or pipeline that holds a lease. For a user who runs
+// no pipeline, it returns the vault of the lease's role.
+func holderVault(l fsm.Lease) string {
+	pipelineVault, _, _ := strings.Cut(l.Pipeline, "/")
+	return cmp.Or(fsm.VaultOfWorkload(l.Principal), pipelineVault, l.Vault)
+}
+
 // call runs one call to a database server on behalf of a client. Concurrent calls are limited per
 // vault and server, so a hung server blocks only a few clients. All servers of a delegated vault
 // share one limit, because a team can configure any number of servers. Waiting for that limit and
 // the call itself may each take up to Config.CreateTimeout. The call is retried while the server is
 // busy.
+//
+// `holder` is the vault for which the call is made. If the role is shared with that vault, its
+// calls may hold or wait for only half of the slots, so that they cannot block the role's own vault.
 func (e *Engine) call(
-	ctx context.Context, role fsm.LeaseRole, admin Admin, do func(context.Context, target.Users) error,
+	ctx context.Context, role fsm.LeaseRole, holder string, admin Admin, do func(context.Context, target.Users) error,
 ) error {
 	users, err := e.usersOfKind(role.Target)
 	if err != nil {
@@ -291,7 +302,15 @@ func (e *Engine) call(
 	if admin.allowed.Unrestricted { // the vault is not delegated
 		name += "/" + role.Server
 	}
-	release, err := e.acquire(ctx, name, 2*e.cfg.Workers, time.After(e.cfg.CreateTimeout))
+	timeout := time.After(e.cfg.CreateTimeout)
+	if holder != role.Vault {
+		release, err := e.acquire(ctx, "shared/"+holder+"/"+name, e.cfg.Workers, timeout)
+		if err != nil {
+			return err
+		}
+		defer release()
+	}
+	release, err := e.acquire(ctx, name, 2*e.cfg.Workers, timeout)
 	if err != nil {
 		return err
 	}

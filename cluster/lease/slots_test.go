@@ -17,8 +17,8 @@ func TestServersWithoutCallsAreForgotten(t *testing.T) {
 	admin := Admin{allowed: outbound.Allowlist{Unrestricted: true}}
 	for i := range 100 {
 		role := fsm.LeaseRole{Vault: "ml", Target: "kind", Server: fmt.Sprint("server", i)}
-		err := e.call(t.Context(), role, admin, func(ctx context.Context, _ target.Users) error {
-			err := e.call(ctx, role, admin, func(context.Context, target.Users) error { return nil })
+		err := e.call(t.Context(), role, role.Vault, admin, func(ctx context.Context, _ target.Users) error {
+			err := e.call(ctx, role, role.Vault, admin, func(context.Context, target.Users) error { return nil })
 			if e.slots["calls/ml/"+role.Server] == nil {
 				t.Error("a server is forgotten during a call")
 			}
@@ -43,7 +43,7 @@ func TestCallsOfADelegatedVaultShareOneLimit(t *testing.T) {
 			role := fsm.LeaseRole{Vault: vault, Target: "kind", Server: fmt.Sprint("server", i)}
 			go func() {
 				admin := Admin{allowed: outbound.Allowlist{Vault: vault}}
-				_ = e.call(t.Context(), role, admin, func(context.Context, target.Users) error {
+				_ = e.call(t.Context(), role, role.Vault, admin, func(context.Context, target.Users) error {
 					started.Add(1)
 					<-release
 					return nil

@@ -2,11 +2,13 @@ package grant
 
 import (
 	"context"
+	"slices"
 	"strings"
 	"time"
 
 	"github.com/hizo/hizo/api/apierror"
 	"github.com/hizo/hizo/api/gate"
+	"github.com/hizo/hizo/api/internal/request"
 	"github.com/hizo/hizo/api/name"
 	"github.com/hizo/hizo/api/policy"
 	"github.com/hizo/hizo/fsm"
@@ -61,6 +63,12 @@ func CheckAllowlist(ctx context.Context, a *gate.Attempt, vault string, destinat
 	}
 	if len(destinations) > outbound.MaxDestinations {
 		return gate.Deny("a delegated vault can name at most %d servers or audiences at once", outbound.MaxDestinations)
+	}
+	// The team chooses the host names, and so the DNS servers. An audience needs no lookup.
+	if slices.ContainsFunc(destinations, func(d string) bool { return !strings.HasPrefix(d, outbound.Audience) }) {
+		if err := request.WaitForServer(ctx, a.Account()); err != nil {
+			return err
+		}
 	}
 	ctx, cancel := context.WithTimeout(ctx, LookupTimeout)
 	defer cancel()

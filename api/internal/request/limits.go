@@ -36,6 +36,9 @@ type Limits struct {
 	// audit sink tests, dry runs of rotations, checks of the SSO provider, and backup listings. One
 	// principal may use a quarter of the limit.
 	Probes int
+	// ServerWaits limits the number of concurrent calls that wait for a vault's servers (see
+	// WaitForServer). One principal may use a quarter of the limit.
+	ServerWaits int
 	// maximum number of calls that wait for a leader; further calls are rejected immediately
 	Waits int
 	Wait  time.Duration // how long a call waits for a leader
@@ -102,7 +105,7 @@ var defaultLimits = Limits{
 	Waits:     4096,
 	Wait:      time.Second,
 
-	OpenStreams: 8192, WebRequests: 2048, TokenCheck: 5 * time.Second,
+	ServerWaits: 8192, OpenStreams: 8192, WebRequests: 2048, TokenCheck: 5 * time.Second,
 
 	Watchers: 4096, WatchersEach: 2048,
 	SlowWatch: 30 * time.Second, LeaderlessWatch: 5 * time.Second, Heartbeat: 15 * time.Second,
@@ -161,6 +164,7 @@ func (l Limits) WithDefaults() Limits {
 	l.Streams = cmp.Or(l.Streams, d.Streams)
 	l.Handshake = cmp.Or(l.Handshake, d.Handshake)
 	l.Tails = cmp.Or(l.Tails, d.Tails)
+	l.ServerWaits = cmp.Or(l.ServerWaits, d.ServerWaits)
 	l.Probes = cmp.Or(l.Probes, d.Probes)
 	l.Waits = cmp.Or(l.Waits, d.Waits)
 	l.Wait = cmp.Or(l.Wait, d.Wait)

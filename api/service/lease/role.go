@@ -99,6 +99,9 @@ func (s *Service) PutRole(ctx context.Context, req *hizov1.PutLeaseRoleRequest) 
 // other failure, such as an unreachable server or an incomplete secret, is only a warning, so that
 // the role can be configured before the server and the secret are ready.
 func (s *Service) dryRun(ctx context.Context, role fsm.LeaseRole, a *gate.Attempt) (warning string, err error) {
+	if err := request.WaitForServer(ctx, a.Account()); err != nil {
+		return "", err
+	}
 	slot, err := s.probes.Acquire(ctx, a.Account(), 1)
 	if err != nil {
 		return "", err

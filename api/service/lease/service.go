@@ -136,7 +136,10 @@ func (s *Service) Issue(ctx context.Context, req *hizov1.IssueLeaseRequest) (*hi
 				return nil, err
 			}
 			m.wipe()
-			var err error
+			err := request.WaitForServer(ctx, a.Account())
+			if err != nil {
+				return nil, err
+			}
 			if leave == nil { // only authorized calls take a turn, so that others cannot block the role
 				if leave, err = s.issuing.enter(ctx, t.Name+" "+cmp.Or(a.Caller.Principal.Vault(), a.Caller.Name)); err != nil {
 					return nil, err
@@ -430,6 +433,9 @@ func (s *Service) Renew(ctx context.Context, req *hizov1.RenewLeaseRequest) (*hi
 	// user cannot outlive the lease.
 	if err := res.VerifyMAC(role, role.MAC, fsm.ObjLeaseRole(role.Vault, role.Name)); err != nil {
 		return nil, err // a forged role could redirect the admin credential to another server
+	}
+	if err := request.WaitForServer(ctx, res.Account); err != nil {
+		return nil, err
 	}
 	if err := s.engine.Renew(ctx, s.node, role, l); err != nil {
 		return nil, s.targetError(l, "user could not be renewed", err)

@@ -32,6 +32,9 @@ func (s *Service) DryRun(ctx context.Context, req *hizov1.RotationRequest) (*hiz
 			case s.engine == nil:
 				return nil, errNoTargets()
 			}
+			if err := request.WaitForServer(ctx, res.Account); err != nil {
+				return nil, err
+			}
 			slot, err := s.probes.Acquire(ctx, res.Account, 1)
 			if err != nil {
 				return nil, err
