@@ -100,7 +100,7 @@ func TestWaitingCallsHaveAQuota(t *testing.T) {
 	})
 }
 
-// However many calls the recipient of a shared lease role makes, the giver's calls reach the server.
+// The giver of a lease role reaches its server, however many calls the recipient makes.
 func TestRecipientCannotBlockTheGiversServer(t *testing.T) {
 	simulate(t, func(t *testing.T, idp *issuertest.Provider) {
 		l := startLab(t, idp, nil)

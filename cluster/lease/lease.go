@@ -290,7 +290,7 @@ func holderVault(l fsm.Lease) string {
 // busy.
 //
 // `holder` is the vault for which the call is made. If the role is shared with that vault, its
-// calls may hold or wait for only half of the slots, so that they cannot block the role's own vault.
+// calls hold or wait for at most half of the slots, so they cannot block the role's own vault.
 func (e *Engine) call(
 	ctx context.Context, role fsm.LeaseRole, holder string, admin Admin, do func(context.Context, target.Users) error,
 ) error {
