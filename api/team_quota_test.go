@@ -213,6 +213,93 @@ func TestQuotaOfRequests(t *testing.T) {
 	q.ok(q.lena.Secrets().List(ctx, &hizov1.ListSecretsRequest{Vault: "a"}))
 }
 
+// Some actions both add and remove. When the vault is out of requests, only those of their calls
+// succeed that remove something. A call that stores a pipeline again cannot be repeated for free.
+func TestQuotaExemptsOnlyRemovals(t *testing.T) {
+	t.Parallel()
+	q, ctx := startQuotaTeams(t, api.Limits{
+		Rates: ratelimit.Config{Vault: limit.Rate{Every: time.Hour, Burst: 1000}},
+	}), t.Context()
+	q.job("a/one")
+	q.job("a/two")
+	q.ok(q.Engineer.Pipelines().CreatePipeline(ctx, &hizov1.CreatePipelineRequest{
+		Vault: "a", Name: "p", Identities: []string{"a/one"},
+	}))
+	as := q.Engineer // is not charged
+	errOf := func(_ any, err error) error { return err }
+	variables := func(set, unset []string) error {
+		req := &hizov1.SetVariablesRequest{Vault: "a", Name: "p", Unset: unset}
+		for _, n := range set {
+			req.Set = append(req.Set, &hizov1.PipelineVariable{Name: n, Reference: "hizo://a/db#password"})
+		}
+		return errOf(as.Pipelines().SetVariables(ctx, req))
+	}
+	identities := func(add, remove []string) error {
+		return errOf(as.Pipelines().SetIdentities(ctx,
+			&hizov1.SetIdentitiesRequest{Vault: "a", Name: "p", Add: add, Remove: remove}))
+	}
+	offline := func(seconds uint32) error {
+		return errOf(as.Pipelines().SetOffline(ctx, &hizov1.SetOfflineRequest{Vault: "a", Name: "p", Seconds: seconds}))
+	}
+	rotateKey := func(keep int64) error {
+		return errOf(as.Pipelines().RotatePipelineKey(ctx,
+			&hizov1.RotatePipelineKeyRequest{Vault: "a", Name: "p", KeepSeconds: keep}))
+	}
+	users := func(remove bool) error {
+		return errOf(as.Pipelines().SetUsers(ctx,
+			&hizov1.SetUsersRequest{Vault: "a", Name: "p", Users: []string{"lena"}, Remove: remove}))
+	}
+	enable := func(enable bool) error {
+		return errOf(as.Identities().DisableWorkload(ctx, &hizov1.DisableRequest{Name: "a/two", Enable: enable}))
+	}
+	var names []string
+	for i := range 200 {
+		names = append(names, fmt.Sprint("V", i))
+	}
+	q.ok(nil, variables(names, nil))
+	q.ok(nil, rotateKey(3600))
+
+	// The pipeline has between 4 and 8 KiB, so each change counts as two requests. The two logins
+	// have used 2 of the vault's 100.
+	as = q.lena
+	n := 0
+	for n < 100 && offline(60) == nil {
+		n++
+	}
+	if n != 49 {
+		t.Errorf("lena changed the pipeline %d times", n)
+	}
+
+	one, two := []string{"a/one"}, []string{"a/two"}
+	for _, c := range []struct {
+		name   string
+		err    error
+		exempt bool
+	}{
+		{"set a variable", variables([]string{"X"}, nil), false},
+		{"set and unset", variables([]string{"X"}, names[:1]), false},
+		{"unset", variables(nil, names[:1]), true},
+		{"add a workload", identities(two, nil), false},
+		{"add and remove", identities(two, one), false},
+		{"remove a workload", identities(nil, one), true},
+		{"remove it again", identities(nil, one), false},
+		{"allow caching", offline(30), false},
+		{"end caching", offline(0), true},
+		{"end it again", offline(0), false},
+		{"add a key", rotateKey(60), false},
+		{"revoke the keys", rotateKey(0), true},
+		{"revoke them again", rotateKey(0), false},
+		{"allow a user", users(false), false},
+		{"disallow a user", users(true), true},
+		{"disable", enable(false), true},
+		{"enable", enable(true), false},
+	} {
+		if c.exempt && c.err != nil || !c.exempt && apitest.Reason(c.err) != hizov1.ReasonRateLimited {
+			t.Errorf("%s: %v", c.name, c.err)
+		}
+	}
+}
+
 func TestQuotaOfPools(t *testing.T) {
 	t.Parallel()
 	for name, limits := range map[string]api.Limits{"watches": {Watchers: 20}, "streams": {OpenStreams: 20}} {

@@ -112,6 +112,24 @@ func (o *consumer) changed() uint64 { return o.Changed }
 func (o *consumer) expires() int64  { return o.Seen + o.TTL }
 func (o *consumer) name() string    { return ObjConsumer(o.Principal, o.ID) }
 
+// size estimates the consumer's encoded size in bytes. Only a ConsumerPut changes the estimate, so
+// that no other command can fail by quota.
+func (o *consumer) size() int {
+	size := 0
+	for i := range o.Uses {
+		size += 24 + len(o.Uses[i].Vault) + len(o.Uses[i].Path)
+	}
+	if o.Requester != nil {
+		size += len(o.Requester.Login.MACBody())
+	}
+	return size
+}
+
+// charge counts a consumer by its size, because each heartbeat stores the whole consumer again.
+func (o *consumer) charge() charge {
+	return charge{o.Vault, LimitConsumers, int64(1 + o.size()/QuotaUnit)}
+}
+
 const (
 	prefixConsumer = "consumer/"
 	prefixUsing    = "using/"
@@ -208,6 +226,19 @@ func (s *Store) Consumer(principal, id string) ([]Consumer, bool) {
 		out[i] = c.describeUse(&c.Uses[i])
 	}
 	return out, true
+}
+
+// ConsumerSize returns the approximate stored size of a consumer in bytes, or 0 if it is not
+// registered.
+func (s *Store) ConsumerSize(principal, id string) int {
+	c, _ := read[consumer](s, ObjConsumer(principal, id))
+	return c.size()
+}
+
+// ConsumerCount returns the number of consumers in the cluster, which is at most MaxConsumers.
+func (s *Store) ConsumerCount() int {
+	c, _ := read[consumerCount](s, keyConsumers)
+	return int(c.Count)
 }
 
 // checkUses validates and sorts a consumer's list of secrets.
@@ -334,7 +365,7 @@ func usesRecorded(uses []Use) outcome {
 func (t *tx) countConsumer(c *consumer) bool {
 	principal := c.Principal
 	prefix := ObjConsumer(principal, "")
-	if t.isAtQuota(c.Vault, LimitConsumers) {
+	if t.exceedsQuota(c.charge()) {
 		if VaultOfWorkload(principal) != "" {
 			prefix = ObjConsumer(ObjWorkload(c.Vault), "")
 		}

@@ -89,6 +89,10 @@ type charge struct {
 // one secret's metadata.
 const minSecretBytes = 1 << 10
 
+// QuotaUnit is the number of bytes for which a consumer, or a request, counts once more toward its
+// vault's quota.
+const QuotaUnit = 4 << 10
+
 // charges holds a function for each kind of object in the `stored` table that is subject to a
 // quota. The function returns how much quota one object uses. Its `name` argument is the object's
 // database key without the kind. An object that belongs to a job is charged to the job's vault,
@@ -132,7 +136,9 @@ var charges = map[string]func(name string, o object) charge{
 	"rotation": func(name string, o object) charge {
 		return charge{firstSegment(name), LimitRotationBytes, int64(o.(*Rotation).Size())}
 	},
-	"consumer": func(_ string, o object) charge { return charge{o.(*consumer).Vault, LimitConsumers, 1} },
+	"consumer": func(_ string, o object) charge { return o.(*consumer).charge() },
+	// Each stored revision of a lease role counts, because a lease keeps a replaced revision stored.
+	"leaseterms": func(_ string, o object) charge { return charge{o.(*leaseTerms).Role.Vault, LimitLeaseRoles, 1} },
 	"lease": func(_ string, o object) charge {
 		l := o.(*Lease)
 		return charge{cmp.Or(VaultOfWorkload(l.Principal), vaultOfName(l.Pipeline), l.Vault), LimitLeases, 1}
@@ -142,7 +148,6 @@ var charges = map[string]func(name string, o object) charge{
 	"pipelineuser": chargeOne(LimitGrants),
 	"pipeline":     chargeOne(LimitPipelines),
 	"claimbinding": chargeOne(LimitBindings),
-	"leaserole":    chargeOne(LimitLeaseRoles),
 }
 
 // chargeOne returns a function that charges each object one unit of the limit l. The first segment
@@ -233,11 +238,10 @@ func (t *tx) checkQuota() *QuotaExceeded {
 	return nil
 }
 
-// isAtQuota reports whether the vault had already reached its quota for the limit l before the
-// current command.
-func (t *tx) isAtQuota(vault string, l Limit) bool {
-	d := find[Delegation](t, ObjDelegation(vault))
-	return d != nil && t.acceptedUsage(prefixUsage + vault).Used[l] >= l.Max(d.Quota)
+// exceedsQuota reports whether adding c to the usage before the current command exceeds the quota.
+func (t *tx) exceedsQuota(c charge) bool {
+	d := find[Delegation](t, ObjDelegation(c.vault))
+	return d != nil && t.acceptedUsage(prefixUsage + c.vault).Used[c.limit]+c.amount > c.limit.Max(d.Quota)
 }
 
 // checkUsage checks that the stored Usage of each vault equals the total that the `charges` table

@@ -31,7 +31,7 @@ func TestEveryStoredKindIsBounded(t *testing.T) {
 		"one object in the cluster":                "claimbindings rotations events",
 		"one for each vault":                       "vaultgrants usage secretuses",
 		"a fixed number for each counted object": `generation origin authors rolevault sharedwith mayrun runner
-			idaudiences pipelinemark secret data exposure recipients leaseterms leasemark leasedue leasequeue leasedead
+			idaudiences pipelinemark secret data exposure recipients leaserole leasemark leasedue leasequeue leasedead
 			leaseof consumers using expiry`,
 		"MaxUpstreams per vault":                                       "upstream",
 		"MaxRotationRecords per rotation":                              "rotated",

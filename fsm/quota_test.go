@@ -14,6 +14,9 @@ func newQuotaFixture(t *testing.T) *fixture {
 	t.Helper()
 	w := newFixture(t)
 	w.ok(w.LeaseRole("ml", "db", "revision", "db1"), w.do(&fsm.IssuerPut{Issuer: fsmtest.Issuer("ci")}))
+	for _, u := range longUses() {
+		w.ok(w.Put(u.Vault, u.Path, 1))
+	}
 	for _, v := range []string{"a", "b"} {
 		w.ok(w.Vault(v), w.do(&fsm.WorkloadPut{Workload: fsm.Workload{Name: v + "/w"}}),
 			w.do(&fsm.PipelinePut{Pipeline: fsmtest.Pipeline(v, "p"), Create: true}))
@@ -30,6 +33,19 @@ func (w *fixture) quotaConsumer(principal, id, vault string) fsm.Command {
 	return w.Command(principal, "consume", "ml/db", &fsm.ConsumerPut{
 		ID: id, TTL: 10_000, Uses: []fsm.Use{{Vault: "ml", Path: "db", Version: 1}}, Vault: vault,
 	})
+}
+
+// longUses lists the secrets that newQuotaFixture creates for largeConsumer.
+func longUses() (uses []fsm.Use) {
+	for i := range 16 {
+		uses = append(uses, fsm.Use{Vault: "ml", Path: fmt.Sprintf("%0512d", i), Version: 1})
+	}
+	return uses
+}
+
+// largeConsumer registers a consumer of just over 8 KiB.
+func (w *fixture) largeConsumer(principal, id string) fsm.Command {
+	return w.Command(principal, "consume", "ml/db", &fsm.ConsumerPut{ID: id, TTL: 10_000, Uses: longUses()})
 }
 
 // For each kind of object, a vault can create objects exactly up to its quota, and other vaults are
@@ -111,6 +127,11 @@ func TestQuotaOfEachStoredKind(t *testing.T) {
 			func(w *fixture, v, n string) fsm.Command {
 				return w.Command("workload/"+v+"/w", "consume", "", &fsm.ConsumerLeave{ID: n})
 			}},
+		{"large consumer", fsm.LimitConsumers, 3, true,
+			func(w *fixture, v, n string) fsm.Command { return w.largeConsumer("workload/"+v+"/w", n) },
+			func(w *fixture, v, n string) fsm.Command {
+				return w.Command("workload/"+v+"/w", "consume", "", &fsm.ConsumerLeave{ID: n})
+			}},
 		{"consumer of a user", fsm.LimitConsumers, 1, true,
 			func(w *fixture, v, n string) fsm.Command { return w.quotaConsumer("user/alice", v+n, v) },
 			body(func(v, n string) fsm.Body { return &fsm.ConsumerLeave{ID: v + n} })},
@@ -187,12 +208,39 @@ func TestRotationIgnoresTheQuota(t *testing.T) {
 func TestStaleConsumersMakeRoomInTheQuota(t *testing.T) {
 	w := newQuotaFixture(t)
 	w.ok(w.do(&fsm.Delegation{Vault: "a", Quota: 1}), w.do(&fsm.WorkloadPut{Workload: fsm.Workload{Name: "a/x"}}))
-	for i := range fsm.LimitConsumers.Max(1) {
+	for i := range fsm.LimitConsumers.Max(1) - 1 {
 		w.ok(w.quotaConsumer("workload/a/w", fmt.Sprint(i), ""))
 	}
-	w.want(fsm.CodeLimit, w.quotaConsumer("workload/a/x", "new", ""))
+	w.want(fsm.CodeLimit, w.largeConsumer("workload/a/x", "new"))
 	w.later(10_000)
-	w.ok(w.quotaConsumer("workload/a/x", "new", ""))
+	w.ok(w.largeConsumer("workload/a/x", "new"))
+}
+
+func TestQuotaCountsReplacedLeaseRolesWithLeases(t *testing.T) {
+	w := newQuotaFixture(t)
+	w.ok(w.do(&fsm.Delegation{Vault: "a", Quota: 1}))
+	for i := range fsm.LimitLeaseRoles.Max(1) {
+		w.ok(w.LeaseRole("a", "db", fmt.Sprint("unused", i), "db1"), w.LeaseRole("a", "db", fmt.Sprint(i), "db1"))
+		role, _ := w.s.LeaseRole("a", "db")
+		w.ok(w.Lease(w.NewLease(role, fmt.Sprint(i), "workload/a/w")))
+	}
+	w.want(fsm.CodeLimit, w.LeaseRole("a", "db", "more", "db1"))
+	w.ok(w.do(&fsm.LeaseRoleDelete{Vault: "a", Name: "db"}))
+}
+
+func TestRepeatedStopDoesNotStoreRotationsAgain(t *testing.T) {
+	w := newQuotaFixture(t)
+	w.ok(w.do(&fsm.RotationSet{Rotation: fsm.Rotation{Vault: "ml", Path: "db", Target: "generated", Every: 1000}}))
+	stop := func(workload string) uint64 {
+		w.ok(w.do(&fsm.PrincipalStop{
+			Disable: fsm.PrincipalDisable{Principal: "workload/" + workload, Disabled: true},
+			Rotate:  []fsm.RotationRun{{Vault: "ml", Path: "db"}},
+		}))
+		return w.s.Index(fsm.ObjRotation("ml", "db"))
+	}
+	if first := stop("a/w"); first != w.Index || stop("a/w") != first || stop("b/w") != first {
+		t.Error("want only the first command to store the rotation")
+	}
 }
 
 func TestEachVaultHasItsOwnLeaseQueue(t *testing.T) {

@@ -87,11 +87,17 @@ func (b *PrincipalStop) apply(t *tx) outcome {
 		// earlier PrincipalStop has already disabled the same principal, and the resulting
 		// emergency rotation is still running. In that case, the principal cannot know the new
 		// value.
-		if e := find[exposure](t, name); !again || !e.skipsGrace(&r) || e.Principal != principal {
+		e := find[exposure](t, name)
+		if !again || !e.skipsGrace(&r) || e.Principal != principal {
 			t.put(name, &exposure{Through: head.Current, Principal: principal})
 			// Request a new rotation. That is unnecessary if a running rotation already has a
 			// pending new value, because the principal cannot have read that value.
 			r.Requested = r.Requested || !r.Attempt.Pending()
+		}
+		// No quota limits this command, so a repetition must not store all the rotations again.
+		if e != nil && e.Through == find[exposure](t, name).Through && r.Requested == have.Requested &&
+			have.RetryAt == 0 {
+			continue
 		}
 		t.putRotation(&r)
 		t.touchMark(ObjRotations)

@@ -78,6 +78,10 @@ type Call struct {
 	// ForLeaseHolders accepts an expired token if the token still has active leases (dynamic
 	// credentials). The state machine limits what an expired token can do.
 	ForLeaseHolders bool
+	// Removes exempts the call from its vault's request rate limit, like one of removingActions. Set
+	// it, here or in Prepare, if the call only deletes or revokes, although its action can also add.
+	// A call that sets Attempt.Rewrites must not be exempt when it is repeated.
+	Removes bool
 	// Body builds the Raft command that changes state or reads a secret value for the client. It
 	// runs after authorization, and again on each retry. If Body is nil, only the audit records are
 	// committed. If Body returns an error created by Deny, the call is audited as denied. Any other
@@ -100,6 +104,9 @@ type Attempt struct {
 	// permission. Call.Prepare sets it if the caller acts on something that was issued to the
 	// caller, such as when revoking its own lease.
 	Entitled bool
+	// Rewrites is the size in bytes of the stored object that the call writes again as a whole.
+	// Call.Prepare sets it if that object can be much larger than a request. See chargeVault.
+	Rewrites int
 
 	gate            *Gate
 	origin          origin

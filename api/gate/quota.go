@@ -84,17 +84,22 @@ func (c Account) PoolError(pool *limit.Pool, size int, full string) *apierror.Er
 	return apierror.Newf(hizov1.ReasonOverloaded, "%s: try again later", full)
 }
 
-// removingActions are the actions that can delete or revoke something. They count toward a vault's
-// request rate limit, but are still allowed when the vault exceeds that limit.
+// removingActions are the actions that can only delete or revoke. They count toward a vault's
+// request rate limit, but are still allowed when the vault exceeds that limit. For actions that can
+// also add something, see Call.Removes.
 var removingActions = []policy.Action{
-	policy.Delete, policy.Destroy, policy.ShareRemove, policy.RoleRevoke, policy.TokenRevoke, policy.UserDisable,
-	policy.BindingDelete, policy.PipelineDelete, policy.PipelineGrant, policy.PipelineSet, policy.PipelineRotateKey,
-	policy.PipelineRevokeEncrypted, policy.LeaseRoleDelete, policy.LeaseRevoke, policy.RotationDelete,
-	policy.RotationPause, policy.UpstreamDelete,
+	policy.Delete, policy.Destroy, policy.ShareRemove, policy.RoleRevoke, policy.TokenRevoke, policy.BindingDelete,
+	policy.PipelineDelete, policy.PipelineRevokeEncrypted, policy.LeaseRoleDelete, policy.LeaseRevoke,
+	policy.RotationDelete, policy.UpstreamDelete,
 }
 
+// auditRecordSize is the typical size of an audit record, in bytes.
+const auditRecordSize = 256
+
 // chargeVault runs after authorization. It chooses the Account that the call is charged to, and
-// counts the call toward the request rate limit of that account's vault.
+// counts the call toward the request rate limit of that account's vault. A small request can cause
+// a large write, so the call counts once more for each fsm.QuotaUnit of its audit records and of
+// Attempt.Rewrites.
 //
 // A job is charged to its own vault, even if it uses a resource that another vault shares. A user
 // who runs no job is charged to the resource's vault, but only if the call is allowed and the user
@@ -114,15 +119,19 @@ func (g *Gate) chargeVault(c *Call, a *Attempt, allowed bool) error {
 			return nil
 		}
 	}
-	if a.account = account; a.start != nil && a.Caller.Principal.Vault() != "" {
-		return nil // verifyLogin has counted the call
+	a.account = account
+	n := (len(a.Subjects)*auditRecordSize + a.Rewrites) / fsm.QuotaUnit
+	if a.start == nil || a.Caller.Principal.Vault() == "" { // otherwise verifyLogin has counted the call
+		n++
 	}
-	err := g.limiter.AllowVaultRequest(vault, account.quota, job, g.clock())
-	unregisters := c.Self == policy.Consume
+	if n == 0 {
+		return nil
+	}
+	err := g.limiter.AllowVaultRequest(vault, account.quota, n, job, g.clock())
 	switch {
 	case !allowed:
 		a.overQuota = err != nil // the client must still get the denial
-	case err != nil && !unregisters && !slices.Contains(removingActions, t.Action):
+	case err != nil && !c.Removes && !slices.Contains(removingActions, t.Action):
 		g.throttle.countRateLimited(a, fsm.Failed)
 		g.metrics.rateLimited.Inc()
 		return err
@@ -133,7 +142,7 @@ func (g *Gate) chargeVault(c *Call, a *Attempt, allowed bool) error {
 // chargeLogin counts a workload's verified login against the request rate of its vault.
 func (g *Gate) chargeLogin(principal string) error {
 	if account := g.AccountOf(principal); account.vault != "" {
-		return g.limiter.AllowVaultRequest(account.vault, account.quota, true, g.clock())
+		return g.limiter.AllowVaultRequest(account.vault, account.quota, 1, true, g.clock())
 	}
 	return nil
 }

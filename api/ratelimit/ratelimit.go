@@ -168,10 +168,11 @@ func (l *Limiter) Drain() (unauthenticated, logins, ceremonies []limit.Flood) {
 	return l.unauthenticated.Drain(), l.logins.Drain(), l.ceremonies.Drain()
 }
 
-// AllowVaultRequest charges one request to the rate limit of a delegated vault. That limit is
+// AllowVaultRequest charges n requests to the rate limit of a delegated vault. That limit is
 // `quota` percent of Config.Vault. The last tenth of the burst is reserved for human users, so that
-// they can still make requests while the vault's jobs use up the whole rate.
-func (l *Limiter) AllowVaultRequest(vault string, quota uint32, job bool, now time.Time) error {
+// they can still make requests while the vault's jobs use up the whole rate. A call is charged at
+// most that tenth, so that a large call can always succeed later.
+func (l *Limiter) AllowVaultRequest(vault string, quota uint32, n int, job bool, now time.Time) error {
 	perSecond := rate.Every(l.config.Vault.Every) * rate.Limit(quota) / 100
 	burst := max(1, l.config.Vault.Burst*int(quota)/100)
 	l.mu.Lock()
@@ -181,7 +182,8 @@ func (l *Limiter) AllowVaultRequest(vault string, quota uint32, job bool, now ti
 		l.vaults[strings.Clone(vault)] = bucket
 	}
 	l.mu.Unlock()
-	if (!job || bucket.TokensAt(now) >= float64(1+burst/10)) && bucket.AllowN(now, 1) {
+	n = min(n, max(1, burst/10))
+	if (!job || bucket.TokensAt(now) >= float64(n+burst/10)) && bucket.AllowN(now, n) {
 		return nil
 	}
 	// Spread out the retries, because many jobs may start at once.

@@ -156,7 +156,7 @@ func (s *Service) disable(ctx context.Context, req *hizov1.DisableRequest, p nam
 		t.Detail = "enable"
 	}
 	res, err := s.gate.Do(ctx, &gate.Call{
-		Mutation: req, Subjects: []gate.Subject{t},
+		Mutation: req, Subjects: []gate.Subject{t}, Removes: !req.GetEnable(),
 		Body: func(a *gate.Attempt) (fsm.Body, error) {
 			return disableBody(a, p, !req.GetEnable())
 		},

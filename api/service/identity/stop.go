@@ -45,8 +45,8 @@ func (s *Service) Stop(ctx context.Context, req *hizov1.StopIdentityRequest) (*h
 		rotate = append(rotate, fsm.RotationRun{Vault: vault, Path: path})
 	}
 	res, err := s.gate.Do(ctx, &gate.Call{
-		Mutation: req,
-		Object:   string(p.Kind) + " " + p.Name, Subjects: subjects, Reason: req.GetReason(),
+		Mutation: req, Removes: true,
+		Object: string(p.Kind) + " " + p.Name, Subjects: subjects, Reason: req.GetReason(),
 		Body: func(a *gate.Attempt) (fsm.Body, error) {
 			disable, err := disableBody(a, p, true)
 			if err != nil {

@@ -74,6 +74,7 @@ func (s *Service) SetIDAudience(
 	}
 	_, err = s.gate.Do(ctx, &gate.Call{
 		Mutation: req, Subjects: []gate.Subject{request.OnPipeline(policy.PipelineGrant, p, detail)},
+		Removes: req.GetRemove(),
 		Body: func(attempt *gate.Attempt) (fsm.Body, error) {
 			if _, exists, err := attempt.FindPipeline(p); err != nil || !exists {
 				return nil, cmp.Or(err, request.PipelineNotFound(p))

@@ -211,6 +211,8 @@ func (s *survey) checkVaults() error {
 		}
 	}
 	if vaults.Has("") {
+		// The cluster's limit counts a large consumer only once, unlike a vault's quota.
+		total.Used[fsm.LimitConsumers] = int64(s.Store.ConsumerCount())
 		s.add(attention.SharedLimits(total)...)
 	}
 	return nil

@@ -5,6 +5,7 @@ import (
 	"crypto/rand"
 	"encoding/hex"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/hizo/hizo/api/apierror"
@@ -96,6 +97,12 @@ func (s *Service) RotatePipelineKey(
 			return []gate.Subject{
 				request.OnPipeline(policy.PipelineRotateKey, p, fmt.Sprintf("older keys open for %v more", keep)),
 			}, nil
+		},
+		// Keeping no key is a revocation, unless it repeats one of the last minute.
+		removes: func(have *fsm.Pipeline, now int64) bool {
+			return keep == 0 && (len(have.Keys) == 1 || slices.ContainsFunc(have.Keys, func(k fsm.PipelineKey) bool {
+				return k.Until > now || k.Until == 0 && now-k.Created >= time.Minute.Milliseconds()
+			}))
 		},
 		edit: func(a *gate.Attempt, next *fsm.Pipeline) error {
 			key, err := newPipelineKey(a, p)

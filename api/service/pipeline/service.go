@@ -144,6 +144,9 @@ type pipelineChange struct {
 	// pipeline, or an empty Pipeline if none exists.
 	subjects func(p *fsm.Pipeline) ([]gate.Subject, error)
 	edit     func(a *gate.Attempt, p *fsm.Pipeline) error // modifies p, a copy of the stored pipeline
+	// removes reports whether the change takes something away from the stored pipeline p, and adds
+	// nothing (see gate.Call.Removes). `now` is the cluster time in Unix milliseconds.
+	removes func(p *fsm.Pipeline, now int64) bool
 }
 
 // updatePipeline replaces a pipeline with an edited copy. If the stored pipeline changes
@@ -151,7 +154,8 @@ type pipelineChange struct {
 func (s *Service) updatePipeline(ctx context.Context, c pipelineChange) (*gate.Result, error) {
 	var have fsm.Pipeline
 	var exists bool
-	return s.gate.Do(ctx, &gate.Call{
+	var call *gate.Call
+	call = &gate.Call{
 		Mutation: c.request,
 		Prepare: func(a *gate.Attempt) (err error) {
 			// A denial error shows the subjects, which could reveal the pipeline's contents. So
@@ -163,6 +167,7 @@ func (s *Service) updatePipeline(ctx context.Context, c pipelineChange) (*gate.R
 					return err
 				}
 			}
+			call.Removes, a.Rewrites = exists && c.removes(&have, a.Now), len(have.MACBody())
 			a.Subjects, err = c.subjects(&have)
 			return err
 		},
@@ -180,7 +185,8 @@ func (s *Service) updatePipeline(ctx context.Context, c pipelineChange) (*gate.R
 			next.MAC, err = a.MAC(next)
 			return &fsm.PipelinePut{Pipeline: next}, err
 		},
-	})
+	}
+	return s.gate.Do(ctx, call)
 }
 
 // SetIdentities adds and removes the workloads that run a pipeline.
@@ -203,6 +209,11 @@ func (s *Service) SetIdentities(ctx context.Context, req *hizov1.SetIdentitiesRe
 	res, err := s.updatePipeline(ctx, pipelineChange{
 		request: req, name: p,
 		subjects: func(*fsm.Pipeline) ([]gate.Subject, error) { return identitySubjects(p, add, remove), nil },
+		removes: func(have *fsm.Pipeline, _ int64) bool {
+			return len(add) == 0 && slices.ContainsFunc(remove, func(id string) bool {
+				return slices.Contains(have.Identities, id)
+			})
+		},
 		edit: func(a *gate.Attempt, next *fsm.Pipeline) error {
 			if err := checkRunnable(a, p, add); err != nil {
 				return err
@@ -242,6 +253,7 @@ func (s *Service) SetOffline(ctx context.Context, req *hizov1.SetOfflineRequest)
 					p, fmt.Sprintf("values may be kept for %d s", req.GetSeconds())),
 			}, nil
 		},
+		removes: func(have *fsm.Pipeline, _ int64) bool { return req.GetSeconds() == 0 && have.Offline != 0 },
 		edit: func(_ *gate.Attempt, next *fsm.Pipeline) error {
 			next.Offline = req.GetSeconds()
 			return nil

@@ -42,8 +42,9 @@ func (s *Service) SetUsers(ctx context.Context, req *hizov1.SetUsersRequest) (*h
 		users, subjects = append(users, u), append(subjects,
 			request.OnPipeline(policy.PipelineGrant, p, detail+u.String()))
 	}
-	res, err := s.gate.Do(ctx,
-		&gate.Call{Mutation: req, Subjects: subjects, Body: func(a *gate.Attempt) (fsm.Body, error) {
+	res, err := s.gate.Do(ctx, &gate.Call{
+		Mutation: req, Subjects: subjects, Removes: req.GetRemove(),
+		Body: func(a *gate.Attempt) (fsm.Body, error) {
 			_, exists, err := a.FindPipeline(p)
 			if err != nil {
 				return nil, err
@@ -72,7 +73,8 @@ func (s *Service) SetUsers(ctx context.Context, req *hizov1.SetUsersRequest) (*h
 				body.Users = append(body.Users, grant)
 			}
 			return body, nil
-		}})
+		},
+	})
 	if err != nil {
 		return nil, err
 	}

@@ -42,6 +42,7 @@ func (s *Service) SetVariables(ctx context.Context, req *hizov1.SetVariablesRequ
 	res, err := s.updatePipeline(ctx, pipelineChange{
 		request: req, name: p,
 		subjects: func(have *fsm.Pipeline) ([]gate.Subject, error) { return variableSubjects(p, have, req), nil },
+		removes:  func(*fsm.Pipeline, int64) bool { return len(req.GetSet()) == 0 },
 		edit:     func(a *gate.Attempt, next *fsm.Pipeline) error { return s.setVariables(a, next, req) },
 	})
 	if err != nil {

@@ -466,7 +466,7 @@ func (s *Service) pause(ctx context.Context, req *hizov1.RotationRequest, paused
 		return nil, err
 	}
 	t.Detail = map[bool]string{true: "pause", false: "resume"}[paused]
-	res, err := s.gate.Do(ctx, &gate.Call{
+	call := &gate.Call{
 		Subjects: []gate.Subject{t}, Mutation: req,
 		Body: func(a *gate.Attempt) (fsm.Body, error) {
 			body := &fsm.RotationPause{Vault: req.GetVault(), Path: req.GetPath(), Paused: paused}
@@ -482,7 +482,13 @@ func (s *Service) pause(ctx context.Context, req *hizov1.RotationRequest, paused
 			}
 			return body, nil
 		},
-	})
+	}
+	call.Prepare = func(a *gate.Attempt) error {
+		r, _ := a.Store.Rotation(req.GetVault(), req.GetPath())
+		call.Removes, a.Rewrites = paused && !r.Paused, r.Size()
+		return nil
+	}
+	res, err := s.gate.Do(ctx, call)
 	if err != nil {
 		return nil, err
 	}

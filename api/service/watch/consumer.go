@@ -111,6 +111,9 @@ func (s *Service) register(
 	}
 	res, err := s.gate.Do(ctx, &gate.Call{
 		Prepare: func(a *gate.Attempt) error {
+			if denyOthers {
+				a.Rewrites = a.Store.ConsumerSize(a.Caller.Name, req.GetId())
+			}
 			return grant.SetConsumerSubjects(a, subjects)
 		}, Detail: "register " + req.GetId(),
 		Body: func(a *gate.Attempt) (fsm.Body, error) {
@@ -148,6 +151,7 @@ func (s *Service) AckConsumer(
 	}
 	res, err := s.gate.Do(ctx, &gate.Call{
 		Prepare: func(a *gate.Attempt) error {
+			a.Rewrites = a.Store.ConsumerSize(a.Caller.Name, req.GetId())
 			return grant.SetConsumerSubjects(a, subjects)
 		}, Detail: "use " + req.GetId(),
 		Object: "consumer " + req.GetId() + ", or a secret version that it reports,",
@@ -317,7 +321,7 @@ func (s *Service) LeaveConsumer(
 		return nil, err
 	}
 	_, err := s.gate.Do(ctx, &gate.Call{
-		Self: policy.Consume, Detail: "leave " + req.GetId(),
+		Self: policy.Consume, Detail: "leave " + req.GetId(), Removes: true,
 		Object: "consumer " + req.GetId(),
 		Prepare: func(a *gate.Attempt) error {
 			_, a.Entitled = a.Store.Consumer(a.Caller.Name, req.GetId())
