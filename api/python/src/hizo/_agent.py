@@ -127,6 +127,7 @@ class _Subscription:
                 return
             if again:
                 self._put()
+                yield 0  # fetch again: the grants may have changed while the agent was down
             for line in stream.lines():
                 if self._secret in (versions := json.loads(line)["versions"]):
                     yield versions[self._secret]

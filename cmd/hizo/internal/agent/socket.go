@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 	"encoding/base64"
 	"encoding/json"
@@ -220,22 +221,26 @@ func reject(w http.ResponseWriter, reason, text string) {
 func (s *socket) list(w http.ResponseWriter, r *http.Request) {
 	names := s.allowed(r)
 	s.mu.Lock()
-	a, isDenied := valueResponse{Generation: s.generation}, s.set != nil && s.set.Denied != nil
-	if s.set != nil {
-		for _, v := range s.set.Values {
-			if selects(names, v.Name) {
-				a.Values = append(a.Values, valueResponse{
-					Generation: s.generation, Name: v.Name, Secret: v.Secret, Version: v.Version,
-				})
-			}
-		}
-	}
+	a, set := valueResponse{Generation: s.generation}, cmp.Or(s.set, &values.Set{})
 	s.mu.Unlock()
-	if isDenied && len(names) > 0 {
-		fail(w, errValuesDenied)
-		return
+	set = set.Only(func(variable string) bool { return selects(names, variable) })
+	for _, v := range set.Values {
+		a.Values = append(a.Values, valueResponse{
+			Generation: a.Generation, Name: v.Name, Secret: v.Secret, Version: v.Version,
+		})
 	}
-	reply(w, http.StatusOK, a)
+	switch {
+	case set.Denied != nil && len(names) > 0:
+		fail(w, errValuesDenied)
+	case len(set.Unavailable) > 0:
+		rejectUnavailable(w, set.Unavailable[0])
+	default:
+		reply(w, http.StatusOK, a)
+	}
+}
+
+func rejectUnavailable(w http.ResponseWriter, variable string) {
+	reject(w, client.ReasonUnreachable, "the lease or upstream of "+variable+" is unavailable: try again later")
 }
 
 // errValuesDenied is returned to socket clients when the cluster denies the agent its values. It
@@ -267,6 +272,10 @@ func (s *socket) get(w http.ResponseWriter, r *http.Request) {
 	}
 	if set.Denied != nil {
 		fail(w, errValuesDenied)
+		return
+	}
+	if slices.Contains(set.Unavailable, variable) {
+		rejectUnavailable(w, variable)
 		return
 	}
 	v, ok := set.Get(variable)

@@ -321,7 +321,8 @@ func (c *Cluster) connect(ctx context.Context, set *Set, variable string, ref na
 	return err
 }
 
-// lease adds a field of a lease. If the lease cannot be replaced, it adds the previous value.
+// lease adds a field of a lease. If the lease cannot be replaced, it adds the previous value,
+// unless that was revoked.
 func (r *resolver) lease(ctx context.Context, set *Set, variable string, ref name.LeaseReference) error {
 	role := ref.LeaseRole
 	if r.roles[role] == nil {
@@ -339,7 +340,7 @@ func (r *resolver) lease(ctx context.Context, set *Set, variable string, ref nam
 		previous := v
 		v, _ = lease.Value(ref)
 		r.issued = r.issued || !v.Equal(previous)
-	case !ok || IsDenial(err):
+	case !ok || IsDenial(err) || r.leases.wasRevoked(role):
 		return err
 	default:
 		r.failure = cmp.Or(r.failure, err)

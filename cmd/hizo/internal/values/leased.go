@@ -36,6 +36,8 @@ type Leases struct {
 	// all leases, including those that are no longer current; Close revokes them
 	all  []*leases.Set
 	lost map[*leases.Set]bool // the leases that could not be renewed
+	// revoked holds the roles whose last lease the cluster has denied.
+	revoked map[name.LeaseRole]bool
 }
 
 // NewLeases returns an empty Leases. The `service` client issues the leases, and must share its
@@ -46,7 +48,7 @@ func NewLeases(
 	l := &Leases{
 		cluster: cluster, service: service, execution: execution, note: note, changed: make(chan struct{}, 1),
 		held: map[name.LeaseRole]*leases.Set{}, lost: map[*leases.Set]bool{},
-		requests: map[name.LeaseRole]chan error{},
+		requests: map[name.LeaseRole]chan error{}, revoked: map[name.LeaseRole]bool{},
 	}
 	l.baseCtx, l.end = context.WithCancel(context.Background())
 	return l
@@ -100,7 +102,7 @@ func (l *Leases) Get(ctx context.Context, role name.LeaseRole) (*leases.Set, err
 			return nil, err
 		}
 		l.mu.Lock()
-		l.held[role] = set
+		l.held[role], l.revoked[role] = set, false
 		l.all = append(l.all, set)
 		l.mu.Unlock()
 		if h.until != 0 {
@@ -139,7 +141,7 @@ func (l *Leases) keep(role name.LeaseRole, set *leases.Set) {
 			l.mu.Lock()
 			l.lost[set] = true
 			l.mu.Unlock()
-			l.Drop(role, set)
+			l.drop(role, set, client.IsDenial(why))
 		})
 	})
 	longest := time.Unix(set.Leases()[0].GetMaxExpiresUnix(), 0)
@@ -153,13 +155,23 @@ func (l *Leases) keep(role name.LeaseRole, set *leases.Set) {
 }
 
 // Drop discards a role's current lease, so that the next call to Get issues a new lease.
-func (l *Leases) Drop(role name.LeaseRole, set *leases.Set) {
+func (l *Leases) Drop(role name.LeaseRole, set *leases.Set) { l.drop(role, set, false) }
+
+// wasRevoked reports whether the cluster has denied the last lease of a role.
+func (l *Leases) wasRevoked(role name.LeaseRole) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.revoked[role]
+}
+
+func (l *Leases) drop(role name.LeaseRole, set *leases.Set, denied bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.held[role] != set {
 		return
 	}
 	delete(l.held, role)
+	l.revoked[role] = denied
 	l.signal()
 }
 
@@ -190,7 +202,7 @@ func (l *Leases) dropDenied() {
 				_, err := l.service.Renew(l.baseCtx, &hizov1.RenewLeaseRequest{Id: id})
 				return err
 			})) {
-				l.Drop(role, set)
+				l.drop(role, set, true)
 			}
 		})
 	}

@@ -26,6 +26,7 @@ type databases struct {
 	issued  map[string]int
 	outcome chan error  // if not nil, requests for the role x wait for their outcome
 	hangs   atomic.Bool // whether renewals never finish
+	revokes atomic.Bool // whether renewals are denied
 }
 
 func (d *databases) Issue(
@@ -54,6 +55,9 @@ func (d *databases) Issue(
 }
 
 func (d *databases) Renew(ctx context.Context, _ *hizov1.RenewLeaseRequest, _ ...grpc.CallOption) (*hizov1.Lease, error) {
+	if d.revokes.Load() {
+		return nil, &client.Error{Reason: hizov1.ReasonNotFound}
+	}
 	if d.hangs.Load() {
 		<-ctx.Done()
 		return nil, ctx.Err()
@@ -127,5 +131,10 @@ func TestLeaseOutageAffectsOnlyItsVariables(t *testing.T) {
 		expect("failed: true")
 		d.outcome <- outage
 		expect("failed: true y4") // the denial has discarded the previous value
+		d.outcome <- nil
+		expect("failed: false x3 x3 y4")
+		d.revokes.Store(true)
+		d.outcome <- outage
+		expect("failed: true y5") // a revoked lease is not served while its replacement fails
 	})
 }
