@@ -12,6 +12,7 @@ import (
 
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/overload"
+	"github.com/hizo/hizo/transport/outbound"
 )
 
 // Defaults for the Config fields of the same names.
@@ -153,7 +154,7 @@ func New(cfg Config) (*Client, error) {
 		cfg.Logger = slog.New(slog.DiscardHandler)
 	}
 	if cfg.Resolve == nil && cfg.Dial == nil {
-		cfg.Resolve = net.DefaultResolver.LookupHost
+		cfg.Resolve = outbound.LookupHost
 	}
 	c := &Client{
 		cfg: cfg, tls: conf, lookedUp: make(chan struct{}), conns: map[string]*conn{}, dropped: map[*conn]struct{}{},

@@ -296,9 +296,7 @@ func (p *postgres) config(fields map[string]secret.Bytes, params map[string]stri
 	}
 	c.Host, c.Port, c.TLSConfig, c.Fallbacks = p.host, p.port, p.tls.Clone(), nil
 	route := outbound.OtherTLS.IfTLS(p.tls).For(net.JoinHostPort(p.host, fmt.Sprint(p.port)))
-	if route != outbound.Direct {
-		c.LookupFunc = outbound.KeepName
-	}
+	c.LookupFunc = outbound.KeepName
 	c.DialFunc = func(ctx context.Context, _, address string) (net.Conn, error) {
 		return outbound.Dial(ctx, route, address)
 	}

@@ -51,7 +51,7 @@ type Config struct {
 	// its users.
 	Users         map[string]target.Users
 	Logger        *slog.Logger
-	DropTimeout   time.Duration // timeout for dropping one user; default 10 s
+	DropTimeout   time.Duration // timeout for dropping one user; default 20 s
 	CreateTimeout time.Duration // timeout for creating one user; default 20 s, less than the client's timeout
 	Workers       int           // concurrent calls per vault and server; default 4
 	BatchSize     int           // leases handled per log entry; default 64, at most fsm.MaxLeaseBatch
@@ -90,7 +90,7 @@ func New(cfg Config) *Engine {
 	if cfg.Logger == nil {
 		cfg.Logger = slog.New(slog.DiscardHandler)
 	}
-	cfg.DropTimeout = cmp.Or(cfg.DropTimeout, 10*time.Second)
+	cfg.DropTimeout = cmp.Or(cfg.DropTimeout, 20*time.Second)
 	cfg.CreateTimeout = cmp.Or(cfg.CreateTimeout, 20*time.Second)
 	cfg.Workers = cmp.Or(cfg.Workers, 4)
 	cfg.BatchSize = min(cmp.Or(cfg.BatchSize, 64), fsm.MaxLeaseBatch)

@@ -31,7 +31,7 @@ type Config struct {
 	Logger  *slog.Logger
 
 	Workers     int           // concurrent rotations per kind of target; default 8
-	CallTimeout time.Duration // timeout for one call to a target; default 30 s; see also TimeLimited
+	CallTimeout time.Duration // timeout for one call to a target; default 30 s; up to 4 times that on retries
 	BackoffMin  time.Duration // retry delay after the first failure; default 2 s
 	BackoffMax  time.Duration // maximum retry delay; default 15 min
 }

@@ -152,6 +152,9 @@ func (t *runner) call(ctx context.Context, r *fsm.Rotation, step string, f opera
 		}
 	}
 	limit := t.cfg.CallTimeout
+	if !t.inGap(r) { // a slow target would never finish if each retry had the same timeout
+		limit <<= min(r.Tries, 2)
+	}
 	if own, ok := kind.(TimeLimited); ok {
 		limit += maxMethodCalls * own.TimeLimit(a.Config)
 	}

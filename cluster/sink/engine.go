@@ -133,7 +133,7 @@ func (e *Engine) SendTest(
 	if err != nil {
 		return redactError(err, credential)
 	}
-	ctx, cancel := context.WithTimeout(ctx, testTimeout)
+	ctx, cancel := context.WithTimeout(context.WithValue(ctx, timeoutKey{}, testTimeout-5*time.Second), testTimeout)
 	defer cancel()
 	b := emptyBatch(cl)
 	b.Records, b.Test = []Record{{AuditRecord: record}}, true

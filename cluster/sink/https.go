@@ -140,7 +140,7 @@ type httpsResponse struct {
 }
 
 func (h *httpsSender) post(ctx context.Context, to *url.URL, body []byte) (httpsResponse, error) {
-	ctx, cancel := context.WithTimeout(ctx, networkTimeout)
+	ctx, cancel := context.WithTimeout(ctx, timeoutOf(ctx))
 	defer cancel()
 	request, err := http.NewRequestWithContext(ctx, http.MethodPost, to.String(), bytes.NewReader(body))
 	if err != nil {

@@ -2,6 +2,7 @@ package sink
 
 import (
 	"bytes"
+	"context"
 	"crypto/tls"
 	"crypto/x509"
 	"encoding/pem"
@@ -18,8 +19,17 @@ import (
 )
 
 // networkTimeout limits each handshake, write, response and request. Without it, a slow receiver
-// could block the sender for a minute or more.
+// could block the sender for minutes.
 const networkTimeout = 10 * time.Second
+
+// timeoutKey is the context key by which a worker extends networkTimeout for a slow receiver.
+type timeoutKey struct{}
+
+// timeoutOf returns networkTimeout, or the longer timeout that ctx holds.
+func timeoutOf(ctx context.Context) time.Duration {
+	extended, _ := ctx.Value(timeoutKey{}).(time.Duration)
+	return max(networkTimeout, extended)
+}
 
 // endpoint holds the connection settings that all network senders share.
 type endpoint struct {

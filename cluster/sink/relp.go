@@ -38,7 +38,7 @@ func (relpSender) Close() error { return nil }
 
 func (s relpSender) Send(ctx context.Context, b Batch) error {
 	return s.withConnection(ctx, outbound.OtherTLS, func(conn *tls.Conn) error {
-		session := relpSession{conn: conn, in: bufio.NewReader(conn)}
+		session := relpSession{conn: conn, in: bufio.NewReader(conn), timeout: timeoutOf(ctx)}
 		if err := session.call("open", []byte(relpOffer)); err != nil {
 			// Do not wrap err, which may be ErrRejected. To the engine, ErrRejected means that the
 			// receiver rejected a record, but here it rejected the session.
@@ -65,9 +65,10 @@ func (s relpSender) Send(ctx context.Context, b Batch) error {
 //
 //	NUMBER SP COMMAND SP LENGTH [SP DATA] LF
 type relpSession struct {
-	conn *tls.Conn
-	in   *bufio.Reader
-	last int // transaction number of the last command sent
+	conn    *tls.Conn
+	in      *bufio.Reader
+	timeout time.Duration // for each write and each response
+	last    int           // transaction number of the last command sent
 }
 
 // call sends the command once for each element of data, and waits for all responses, which may
@@ -84,7 +85,7 @@ func (s *relpSession) call(command string, data ...[]byte) error {
 		out = append(out, '\n')
 	}
 	for part := range slices.Chunk(out, 64<<10) {
-		if _, err := (timedWriter{s.conn}).Write(part); err != nil {
+		if _, err := (timedWriter{s.conn, s.timeout}).Write(part); err != nil {
 			return err
 		}
 	}
@@ -104,7 +105,7 @@ func (s *relpSession) call(command string, data ...[]byte) error {
 }
 
 func (s *relpSession) response() (number int, data []byte, err error) {
-	if err := s.conn.SetReadDeadline(time.Now().Add(networkTimeout)); err != nil {
+	if err := s.conn.SetReadDeadline(time.Now().Add(s.timeout)); err != nil {
 		return 0, nil, err
 	}
 	if _, err := s.in.Peek(1); err != nil {

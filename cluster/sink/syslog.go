@@ -48,7 +48,7 @@ func NewSyslog(s Settings) (Sender, error) {
 func (*syslogSender) Close() error { return nil }
 
 func (s *syslogSender) Send(ctx context.Context, b Batch) error {
-	err := s.withConnection(ctx, outbound.Direct, func(conn *tls.Conn) error { return s.write(conn, b) })
+	err := s.withConnection(ctx, outbound.Direct, func(conn *tls.Conn) error { return s.write(ctx, conn, b) })
 	first := !s.failing
 	if s.failing = err != nil; s.failing && first && !b.Test {
 		// Earlier batches may be lost too. A receiver that is shutting down closes connections
@@ -58,7 +58,7 @@ func (s *syslogSender) Send(ctx context.Context, b Batch) error {
 	return err
 }
 
-func (s *syslogSender) write(conn *tls.Conn, b Batch) error {
+func (s *syslogSender) write(ctx context.Context, conn *tls.Conn, b Batch) error {
 	// Read and discard whatever the receiver sends, such as TLS session tickets. Closing a
 	// connection with unread data resets it, and the receiver then drops the last records.
 	ended := make(chan error, 1)
@@ -75,7 +75,7 @@ func (s *syslogSender) write(conn *tls.Conn, b Batch) error {
 			s.admitted = time.Now()
 		}
 	}
-	w := bufio.NewWriterSize(timedWriter{conn}, 16<<10)
+	w := bufio.NewWriterSize(timedWriter{conn, timeoutOf(ctx)}, 16<<10)
 	for _, line := range b.Lines() {
 		message := syslogMessage(b.Cluster, line)
 		fmt.Fprintf(w, "%d %s", len(message), message) // octet counting, RFC 5425 section 4.3; Flush returns the error
@@ -88,7 +88,7 @@ func (s *syslogSender) write(conn *tls.Conn, b Batch) error {
 		return cmp.Or(err, errors.New("the receiver has closed the connection before the end of the batch"))
 	default:
 	}
-	if err := errors.Join(conn.CloseWrite(), conn.SetReadDeadline(time.Now().Add(networkTimeout))); err != nil {
+	if err := errors.Join(conn.CloseWrite(), conn.SetReadDeadline(time.Now().Add(timeoutOf(ctx)))); err != nil {
 		return err
 	}
 	return <-ended
@@ -122,7 +122,7 @@ func newStreamEndpoint(s Settings, port string) (*endpoint, error) {
 // withConnection opens a TLS connection and passes it to the `use` callback. It closes the
 // connection when the callback returns or ctx is done.
 func (e *endpoint) withConnection(ctx context.Context, route outbound.Route, use func(*tls.Conn) error) error {
-	opening, cancel := context.WithTimeout(ctx, networkTimeout)
+	opening, cancel := context.WithTimeout(ctx, timeoutOf(ctx))
 	defer cancel()
 	raw, err := e.dial(opening, route, e.url.Host)
 	if err != nil {
@@ -148,10 +148,13 @@ func (e *endpoint) withConnection(ctx context.Context, route outbound.Route, use
 }
 
 // timedWriter gives each write a deadline.
-type timedWriter struct{ conn net.Conn }
+type timedWriter struct {
+	conn    net.Conn
+	timeout time.Duration
+}
 
 func (w timedWriter) Write(b []byte) (int, error) {
-	if err := w.conn.SetWriteDeadline(time.Now().Add(networkTimeout)); err != nil {
+	if err := w.conn.SetWriteDeadline(time.Now().Add(w.timeout)); err != nil {
 		return 0, err
 	}
 	return w.conn.Write(b)

@@ -59,22 +59,29 @@ type worker struct {
 }
 
 // pace adapts the batch size to the speed of the network link. A batch that times out is resent in
-// full, so on a slow link a batch of fixed size might never be delivered.
+// full, so on a slow link a batch of fixed size might never be delivered. It also extends
+// the timeout, because a slow receiver can take too long even for one record.
 type pace struct {
-	records  int       // maximum records in a batch; 0 means no limit besides batchRecords
-	timedOut time.Time // when the last batch timed out
+	records   int       // maximum records in a batch; 0 means no limit besides batchRecords
+	timedOut  time.Time // when the last batch timed out
+	doublings int       // how often networkTimeout is doubled
 }
 
 func (p *pace) limit() int { return cmp.Or(p.records, batchRecords) }
 
-// observe adjusts the batch size based on how long a batch of n records took to send, and on
-// whether it failed.
+func (p *pace) timeout() time.Duration { return networkTimeout << p.doublings }
+
+// observe adjusts the batch size and the timeout based on how long a batch of n records took to
+// send, and on whether it failed.
 func (p *pace) observe(n int, took time.Duration, err error) {
 	switch {
 	case err != nil && took >= networkTimeout:
-		p.records, p.timedOut = max(1, n/2), time.Now()
-	case err == nil && (took < networkTimeout/3 || time.Since(p.timedOut) > growAfter):
+		p.records, p.timedOut, p.doublings = max(1, n/2), time.Now(), min(p.doublings+1, 2)
+	case err == nil && (took < p.timeout()/3 || time.Since(p.timedOut) > growAfter):
 		p.records = min(max(p.limit(), 2*n), batchRecords)
+		if took < networkTimeout/3 {
+			p.doublings = 0
+		}
 	}
 }
 
@@ -342,7 +349,7 @@ func (w *worker) batch() Batch {
 }
 
 func (w *worker) send(ctx context.Context, b Batch) error {
-	ctx, cancel := context.WithTimeout(ctx, sendTimeout)
+	ctx, cancel := context.WithTimeout(context.WithValue(ctx, timeoutKey{}, w.pace.timeout()), sendTimeout)
 	defer cancel()
 	return w.sender.Send(ctx, b)
 }

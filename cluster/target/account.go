@@ -8,6 +8,8 @@ import (
 	"net/url"
 	"slices"
 	"strings"
+
+	"github.com/hizo/hizo/transport/outbound"
 )
 
 // Endpoint is the address of a server in the options of a rotation or a lease role.
@@ -64,7 +66,7 @@ func (h Hosts) Overlap(ctx context.Context, some, others []Endpoint) bool {
 
 func (h Hosts) addresses(ctx context.Context, host string) []string {
 	if _, known := h[host]; !known {
-		h[host], _ = net.DefaultResolver.LookupHost(ctx, host) // an unresolvable host is compared by name only
+		h[host], _ = outbound.LookupHost(ctx, host) // an unresolvable host is compared by name only
 	}
 	return h[host]
 }

@@ -51,7 +51,7 @@ func DryRunUser(ctx context.Context, users Users, u User) error {
 	if h, ok := users.(SessionHolder); ok && created == nil {
 		release = h.HoldSession(ctx, u)
 	}
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), loginTimeout)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 20*time.Second) // as for a lease
 	defer cancel()
 	dropped := cmp.Or(users.Drop(ctx, u), release(ctx))
 	if dropped != nil {

@@ -49,7 +49,8 @@ func TestIsBlocked(t *testing.T) {
 }
 
 func TestVisitAllSurvivesAPanic(t *testing.T) {
-	errs := Step{}.VisitAll(t.Context(), make([]Address, 1), func(context.Context, int) error { panic("a secret") })
+	errs := Step{}.VisitAll(t.Context(), make([]Address, 1), 1, Patience,
+		func(context.Context, int, func()) error { panic("a secret") })
 	if errs[0] == nil || strings.Contains(errs[0].Error(), "secret") {
 		t.Errorf("got %v", errs)
 	}

@@ -58,7 +58,7 @@ func (g Guard) check(ctx context.Context, a netip.Addr) error {
 		return nil
 	}
 	for _, host := range g.Cluster() {
-		for _, m := range resolveMember(ctx, host, net.DefaultResolver.LookupNetIP) {
+		for _, m := range resolveMember(ctx, host, outbound.Lookup) {
 			if m.Unmap() == a {
 				return fmt.Errorf("%w: %s is a member of the cluster", errBlocked, a)
 			}
@@ -73,7 +73,7 @@ var memberAddrs sync.Map
 // resolveMember returns the IP addresses of a member's host. If DNS fails or takes over a second,
 // it returns the last known ones, so that a destination that needs no DNS stays reachable.
 func resolveMember(
-	ctx context.Context, host string, lookup func(ctx context.Context, network, host string) ([]netip.Addr, error),
+	ctx context.Context, host string, lookup func(ctx context.Context, host string) ([]netip.Addr, error),
 ) []netip.Addr {
 	stored, _ := memberAddrs.Load(host)
 	last, known := stored.([]netip.Addr)
@@ -82,7 +82,7 @@ func resolveMember(
 		ctx, cancel = context.WithTimeout(ctx, time.Second)
 		defer cancel()
 	}
-	found, err := lookup(ctx, "ip", host)
+	found, err := lookup(ctx, host)
 	if err != nil {
 		return last
 	}

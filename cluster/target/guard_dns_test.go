@@ -15,8 +15,8 @@ func TestMembersAreKnownWhileDNSHangs(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 		defer cancel()
 		want := []netip.Addr{netip.MustParseAddr("192.0.2.1")}
-		resolveMember(ctx, "n1.test", func(context.Context, string, string) ([]netip.Addr, error) { return want, nil })
-		got := resolveMember(ctx, "n1.test", func(ctx context.Context, _, _ string) ([]netip.Addr, error) {
+		resolveMember(ctx, "n1.test", func(context.Context, string) ([]netip.Addr, error) { return want, nil })
+		got := resolveMember(ctx, "n1.test", func(ctx context.Context, _ string) ([]netip.Addr, error) {
 			<-ctx.Done()
 			return nil, ctx.Err()
 		})

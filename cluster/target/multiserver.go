@@ -8,34 +8,117 @@ import (
 	"time"
 )
 
-// This file has the code that the MariaDB and Redis targets share. Both manage accounts that can
-// have two passwords at once, on several servers.
+// This file has the code that the targets with several servers share. A hung server must not use up
+// the time for the others, but it looks the same as a slow one. So a server has a time limit only
+// after the call to another one has returned, and a short limit only if that result is enough.
 
-// loginTimeout limits the time to log in to each server, so that one hung server cannot use up the
-// whole deadline.
-const loginTimeout = 5 * time.Second
+// Patience is the usual time that a server gets before it can be skipped in favor of another one.
+const Patience = 5 * time.Second
+
+// ErrDown marks the error of a server that is unreachable, or that was skipped.
+var ErrDown = errors.New("the server does not respond")
 
 // VisitAll calls `visit` concurrently for each address, and returns the errors in the same order.
-// Each call times out after loginTimeout, or after half of the time left in ctx if that is shorter.
+// A call invokes `enough` once the caller could proceed without the other servers. Calls that take
+// too long are canceled, and fail with ErrDown:
+//
+//   - Once a call has returned or invoked `enough`, the others get two thirds of the time left.
+//   - After `enough`, the first `optional` servers get `patience` in total, or twice the time that
+//     has passed if that is longer, but at most half of the time left in ctx.
+//
 // A connection that a call opens in time stays usable until ctx is done.
-func (s Step) VisitAll(ctx context.Context, all []Address, visit func(ctx context.Context, i int) error) []error {
-	timeout := loginTimeout
-	if end, ok := ctx.Deadline(); ok {
-		timeout = min(timeout, time.Until(end)/2)
-	}
+func (s Step) VisitAll(
+	ctx context.Context, all []Address, optional int, patience time.Duration,
+	visit func(ctx context.Context, i int, enough func()) error,
+) []error {
+	late, limit := newLimit(ctx)
+	early, skipOptional := context.WithCancel(late)
+	start := time.Now()
+	enough := sync.OnceFunc(func() {
+		limit()
+		took := time.Since(start)
+		time.AfterFunc(min(max(patience-took, took), timeLeft(ctx)/2), skipOptional)
+	})
 	errs := make([]error, len(all))
 	var visits sync.WaitGroup
 	for i, a := range all {
+		skip := late
+		if i < optional {
+			skip = early
+		}
 		visits.Go(func() {
-			ctx, cancel := context.WithCancel(ctx)
-			timer := time.AfterFunc(timeout, cancel)
-			if errs[i] = Recover(s.Kind, func() error { return visit(ctx, i) }); !timer.Stop() {
-				errs[i] = s.Transient(nil, "%s does not respond in time", a)
-			}
+			defer limit()
+			errs[i] = s.visitUntil(ctx, skip, a, func(ctx context.Context) error { return visit(ctx, i, enough) })
 		})
 	}
 	visits.Wait()
 	return errs
+}
+
+// FindFirst calls `visit` for the addresses in order, until a call returns true. It returns the
+// index of that call, or -1, and the errors of the calls that it has started. If a call takes
+// longer than `patience`, it continues while the next one starts. The other calls are canceled, and
+// fail with ErrDown, once a call returns true. After all have started and one has returned, they
+// get two thirds of the time left in ctx. The caller must close what any of the calls has opened.
+func (s Step) FindFirst(
+	ctx context.Context, all []Address, patience time.Duration, visit func(ctx context.Context, i int) (bool, error),
+) (first int, errs []error) {
+	late, limit := newLimit(ctx)
+	found, stop := context.WithCancel(late)
+	defer stop()
+	matches, errs, started := make([]bool, len(all)), make([]error, len(all)), 0
+	returned := make(chan struct{}, len(all))
+	var visits sync.WaitGroup
+	for ; started < len(all) && found.Err() == nil; started++ {
+		i, done := started, make(chan struct{})
+		visits.Go(func() {
+			defer close(done)
+			defer func() { returned <- struct{}{} }()
+			errs[i] = s.visitUntil(ctx, found, all[i], func(ctx context.Context) (err error) {
+				matches[i], err = visit(ctx, i)
+				return err
+			})
+			if matches[i] = matches[i] && errs[i] == nil; matches[i] {
+				stop()
+			}
+		})
+		select {
+		case <-done:
+		case <-time.After(min(patience, timeLeft(ctx)/2)):
+		}
+	}
+	if started > 0 {
+		<-returned
+		limit()
+	}
+	visits.Wait()
+	return slices.Index(matches, true), errs[:started]
+}
+
+// newLimit returns a context that is canceled some time after the first call of start: two thirds
+// of the time that ctx has left then. The last third is for the servers that have responded.
+func newLimit(ctx context.Context) (_ context.Context, start func()) {
+	limit, cancel := context.WithCancel(context.Background())
+	return limit, sync.OnceFunc(func() { time.AfterFunc(timeLeft(ctx)*2/3, cancel) })
+}
+
+// visitUntil calls f. If `skip` is done before f returns, it cancels f and returns ErrDown.
+func (s Step) visitUntil(ctx, skip context.Context, a Address, f func(context.Context) error) error {
+	ctx, cancel := context.WithCancel(ctx)
+	stop := context.AfterFunc(skip, cancel)
+	err := Recover(s.Kind, func() error { return f(ctx) })
+	if !stop() {
+		return s.Transient(ErrDown, "%s does not respond in time", a)
+	}
+	return err
+}
+
+// timeLeft returns the time until the deadline of ctx, or 30 s if there is none.
+func timeLeft(ctx context.Context) time.Duration {
+	if end, ok := ctx.Deadline(); ok {
+		return time.Until(end)
+	}
+	return 30 * time.Second
 }
 
 // Recover calls f, and converts a panic into a transient error. Every goroutine that runs a

@@ -16,7 +16,6 @@ import (
 	"os"
 	"regexp"
 	"strings"
-	"syscall"
 	"time"
 
 	"golang.org/x/net/http/httpproxy"
@@ -146,15 +145,9 @@ func dial(
 	case !list.mayAllow(address):
 		return fail(list.lacks(address))
 	case route == Direct && unchecked:
-		return new(net.Dialer).DialContext(ctx, "tcp", address)
+		return connect(ctx, address, nil)
 	case route == Direct:
-		return (&net.Dialer{ControlContext: func(ctx context.Context, _, resolved string, _ syscall.RawConn) error {
-			at, err := netip.ParseAddrPort(resolved)
-			if err != nil {
-				return err
-			}
-			return check(ctx, at.Addr())
-		}}).DialContext(ctx, "tcp", address)
+		return connect(ctx, address, check)
 	}
 	to := address
 	if !list.Unrestricted && !list.hasServer(address) {
@@ -188,8 +181,8 @@ func Redial(ctx context.Context, remote net.Addr) (net.Conn, error) {
 }
 
 // KeepName is a resolver function that returns the host name unresolved. Use it with database
-// drivers that would otherwise resolve the name before dialing. A forward proxy needs the name, not
-// an IP address.
+// drivers that would otherwise resolve the name before dialing. Dial resolves it instead, or passes
+// it to a forward proxy.
 func KeepName(_ context.Context, host string) ([]string, error) { return []string{host}, nil }
 
 // lookupTimeout is the timeout for DNS lookups. It is short, because in a network that uses a
@@ -200,7 +193,7 @@ const lookupTimeout = 3 * time.Second
 func lookup(ctx context.Context, host string) []netip.Addr {
 	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
 	defer cancel()
-	found, _ := net.DefaultResolver.LookupNetIP(ctx, "ip", host)
+	found, _ := Lookup(ctx, host)
 	return found
 }
 
@@ -242,13 +235,13 @@ func openTunnel(ctx context.Context, route Route, address string) (conn net.Conn
 		return nil, err
 	}
 	switch u.Scheme {
-	case "http":
-		conn, err = new(net.Dialer).DialContext(ctx, "tcp", u.Host)
-	case "https":
-		conn, err = new(tls.Dialer).DialContext(ctx, "tcp", u.Host)
+	case "http", "https":
+		if conn, err = connect(ctx, u.Host, nil); err == nil && u.Scheme == "https" {
+			conn = tls.Client(conn, &tls.Config{ServerName: u.Hostname()}) // the first write does the handshake
+		}
 	default:
 		var socks proxy.Dialer
-		if socks, err = proxy.FromURL(u, proxy.Direct); err == nil {
+		if socks, err = proxy.FromURL(u, new(directDialer)); err == nil {
 			conn, err = socks.(proxy.ContextDialer).DialContext(ctx, "tcp", address)
 		}
 	}

@@ -81,11 +81,10 @@ type Transport struct {
 	base   *http.Transport
 }
 
-// New returns a Transport. Connecting and the TLS handshake each have a timeout of 10 s, or 30 s if
-// Config.Relay is set.
+// New returns a Transport. Connecting and the TLS handshake each have a timeout of 30 s.
 func New(c Config) *Transport {
 	t := &Transport{config: c, slots: requests, base: &http.Transport{
-		TLSClientConfig: c.TLS, TLSHandshakeTimeout: 10 * time.Second, ResponseHeaderTimeout: c.HeaderTimeout,
+		TLSClientConfig: c.TLS, TLSHandshakeTimeout: 30 * time.Second, ResponseHeaderTimeout: c.HeaderTimeout,
 		DisableKeepAlives: !c.KeepAlive, IdleConnTimeout: 30 * time.Second,
 		DisableCompression: true, MaxResponseHeaderBytes: maxHeader,
 	}}
@@ -94,7 +93,7 @@ func New(c Config) *Transport {
 	}
 	if c.Relay {
 		t.slots, t.base.ForceAttemptHTTP2, t.base.MaxIdleConnsPerHost = relayed, true, 64
-		t.base.MaxResponseHeaderBytes, t.base.TLSHandshakeTimeout = 256<<10, 30*time.Second
+		t.base.MaxResponseHeaderBytes = 256 << 10
 	}
 	if c.Dial == nil {
 		c.Dial = Dial

@@ -26,7 +26,7 @@ import (
 // sending tokens with unknown key IDs.
 const (
 	fetchTimeout = time.Minute      // total time to fetch the discovery document and the keys
-	loginWait    = 5 * time.Second  // how long a login waits for the issuer; a fetch of keys continues afterwards
+	slowAfter    = 5 * time.Second  // a fetch that a login has awaited for this long counts as slow
 	minInterval  = 10 * time.Second // minimum time between the starts of two fetches
 	// Keys older than freshFor are refetched in the background. Logins use the cached keys
 	// meanwhile.
@@ -36,7 +36,7 @@ const (
 	// maxWaiting limits how many logins may wait for key fetches, across all issuers. It must be
 	// high enough for a burst of logins on a new leader, which has no cached keys yet. It must be
 	// at most half of the node's limit on concurrent unauthenticated calls, so that other logins
-	// can proceed.
+	// can proceed. Slow fetches get only half of it, so that they leave room for other issuers.
 	maxWaiting = 512
 	// maxWaitingFailed limits how many logins may wait for an issuer's keys if the previous fetch
 	// from that issuer failed.
@@ -79,6 +79,9 @@ func (f *Fetcher) Close() {
 	f.wg.Wait()
 }
 
+// isCrowded reports whether over half of the slots for waiting logins are in use.
+func (f *Fetcher) isCrowded() bool { return len(f.waiting) > maxWaiting/2 }
+
 // start runs fetch in a new goroutine and returns true. If the Fetcher is closed, it does nothing
 // and returns false.
 func (f *Fetcher) start(fetch func()) bool {
@@ -102,6 +105,7 @@ type remote struct {
 	begun        time.Time // when the last fetch began
 	probed       time.Time // when Issuer.Probe last began a fetch
 	failure      string    // why the last fetch failed (see reasonOf); empty if it succeeded
+	slow         bool      // failure is set only because the running fetch is slow
 	flight       chan struct{}
 	waiting      int
 	ssoEndpoints endpoints // single sign-on URLs from the last OIDC discovery document
@@ -176,38 +180,55 @@ var metadataIPv6 = netip.MustParseAddr("fd00:ec2::254")
 // find returns the keys with the given key ID, from the cache if possible. Otherwise it starts a
 // fetch, which all waiting callers share.
 func (r *remote) find(ctx context.Context, kid string) ([]jose.JSONWebKey, error) {
-	return r.findWithin(ctx, kid, loginWait)
+	return r.findWithin(ctx, kid, fetchTimeout)
 }
 
-// findWithin is like find, but waits for at most the given time.
+// findWithin is like find, but waits for at most the given time. It stops a second before the
+// deadline of ctx, so that the client learns the cause. The fetch continues in either case.
 func (r *remote) findWithin(ctx context.Context, kid string, wait time.Duration) ([]jose.JSONWebKey, error) {
-	timeout := time.After(wait)
-	for {
-		keys, flight, err := r.lookup(kid)
+	if end, ok := ctx.Deadline(); ok {
+		left := time.Until(end)
+		wait = min(wait, max(left-time.Second, left*9/10))
+	}
+	arrived, timeout := r.fetcher.clock(), time.After(wait)
+	for waited := false; ; waited = true {
+		keys, flight, err := r.lookup(kid, arrived, waited)
 		if flight == nil {
 			return keys, err
 		}
+		if err := r.await(ctx, flight, timeout); err != nil {
+			return nil, err
+		}
+	}
+}
+
+// await waits for a fetch that lookup has returned.
+func (r *remote) await(ctx context.Context, flight <-chan struct{}, timeout <-chan time.Time) error {
+	defer r.stopWaiting()
+	for slow := time.After(slowAfter); ; {
 		select {
 		case <-flight:
-			r.stopWaiting()
+			return nil
+		case <-slow:
+			if r.markSlow(flight); r.fetcher.isCrowded() {
+				return reject(NoKeys)
+			}
 		case <-timeout:
-			r.stopWaiting()
 			r.markSlow(flight)
-			return nil, reject(NoKeys)
+			return reject(NoKeys)
 		case <-ctx.Done():
-			r.stopWaiting()
-			return nil, context.Cause(ctx)
+			return context.Cause(ctx)
 		}
 	}
 }
 
 // markSlow records a timeout as the issuer's last failure, if the fetch identified by flight is
-// still running. Until that fetch completes, the lower limit maxWaitingFailed then applies to
-// waiting logins.
+// still running.
 func (r *remote) markSlow(flight <-chan struct{}) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.flight == flight {
+		r.slow = r.slow || r.failure == ""
 		r.failure = reasonOf(context.DeadlineExceeded)
 	}
 }
@@ -238,13 +259,14 @@ func (r *remote) stopWaiting() {
 }
 
 // lookup returns one of three results: the cached keys with ID kid, an error, or a channel to wait
-// on. The channel is closed when the running fetch completes.
-func (r *remote) lookup(kid string) ([]jose.JSONWebKey, <-chan struct{}, error) {
+// on. The channel is closed when the running fetch completes. A login that has waited for a fetch
+// waits for another only if the first had begun long before the login arrived.
+func (r *remote) lookup(kid string, arrived time.Time, waited bool) ([]jose.JSONWebKey, <-chan struct{}, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	now := r.fetcher.clock()
 	age := now.Sub(r.fetched)
-	due := r.begun.IsZero() || now.Sub(r.begun) >= minInterval || now.Before(r.begun)
+	due := r.begun.IsZero() || arrived.Sub(r.begun) >= minInterval || now.Before(r.begun)
 	if len(r.keys) > 0 && age < staleAfter {
 		if keys := r.keys.withKeyID(kid); len(keys) > 0 {
 			if age >= freshFor && due && r.flight == nil {
@@ -253,12 +275,13 @@ func (r *remote) lookup(kid string) ([]jose.JSONWebKey, <-chan struct{}, error) 
 			return keys, nil, nil
 		}
 	}
+	final := !due && (waited || r.flight == nil)
 	switch {
-	case r.flight == nil && !due && r.failure != "":
+	case final && r.failure != "":
 		return nil, nil, reject(NoKeys)
-	case r.flight == nil && !due:
+	case final:
 		return nil, nil, reject(UnknownKey)
-	case r.failure != "" && r.waiting >= maxWaitingFailed:
+	case r.failure != "" && r.waiting >= maxWaitingFailed && (!r.slow || r.fetcher.isCrowded()):
 		return nil, nil, reject(NoKeys)
 	case r.flight == nil && !r.fetch(now):
 		return nil, nil, reject(NoKeys)
@@ -290,7 +313,7 @@ func (r *remote) fetch(now time.Time) bool {
 		} else {
 			r.keys, r.fetched, r.failure = keys, now, ""
 		}
-		r.flight = nil
+		r.flight, r.slow = nil, false
 		close(flight)
 	})
 	if started {

@@ -32,8 +32,11 @@ func (p *Provider) verify(ctx context.Context, text, clientID, nonce string, now
 	if err != nil {
 		return nil, err
 	}
-	if p.verifier.verifySignature(ctx, t) != nil {
-		p.remote.refresh(ctx, loginWait) // the provider may have reused a key ID for a new key
+	if err := p.verifier.verifySignature(ctx, t); err != nil {
+		if why, _ := Reason(err); why == NoKeys {
+			return nil, err
+		}
+		p.remote.refresh(ctx, fetchTimeout) // the provider may have reused a key ID for a new key
 		if err := p.verifier.verifySignature(ctx, t); err != nil {
 			return nil, err
 		}

@@ -108,7 +108,11 @@ func NewProvider(c ProviderConfig, fetcher *Fetcher) (*Provider, error) {
 func (p *Provider) endpoints(ctx context.Context) (endpoints, error) {
 	e, fresh := p.remote.discovered()
 	if !fresh {
-		p.remote.refresh(ctx, loginWait)
+		wait := fetchTimeout
+		if e.Token != "" { // the cached endpoints will do
+			wait = slowAfter
+		}
+		p.remote.refresh(ctx, wait)
 		e, _ = p.remote.discovered()
 	}
 	if checkURL("", e.Authorization) != nil || checkURL("", e.Token) != nil {

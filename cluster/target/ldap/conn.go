@@ -4,7 +4,6 @@ import (
 	"context"
 	"crypto/tls"
 	"errors"
-	"time"
 
 	ber "github.com/go-asn1-ber/asn1-ber"
 	"github.com/go-ldap/ldap/v3"
@@ -32,7 +31,7 @@ type session struct {
 }
 
 var (
-	errDown    = errors.New("the server can't be reached")
+	errDown    = target.ErrDown
 	errReplica = errors.New("the server takes no changes")
 	errChanged = errors.New("the entry has changed")
 )
@@ -43,9 +42,7 @@ func (c *call) connect(ctx context.Context, at target.Address, as target.Login) 
 		return nil, c.Permanent(
 			"a login is missing: the secret and the administrator's secret need a DN as username, and a password")
 	}
-	dialing, cancel := context.WithTimeout(ctx, 3*time.Second)
-	raw, err := at.Dial(dialing)
-	cancel()
+	raw, err := at.Dial(ctx)
 	switch {
 	case err != nil && ctx.Err() != nil, target.IsBlocked(err):
 		return nil, c.NetworkError(ctx, at, err)
@@ -133,42 +130,13 @@ func (c *call) open(ctx context.Context, at target.Address) (*session, error) {
 	return s, nil
 }
 
-// openServer opens a session on c.servers[i]. If probe is not nil, it then calls probe with the
-// session. If the "host" option lists several servers, these steps have a time limit per server
-// (see target.Step.VisitAll), so that a hung server does not use up the time for the others. A
-// server that exceeds the limit is treated as down.
-func (c *call) openServer(ctx context.Context, i int, probe func(context.Context, *session) error) (*session, error) {
-	if err := c.hung[i]; err != nil {
-		return nil, err
-	}
-	var s *session
-	var limited context.Context
-	visit := func(ctx context.Context, _ int) (err error) {
-		limited = ctx
-		if s, err = c.open(ctx, c.servers[i]); err != nil || probe == nil {
-			return err
-		}
-		return probe(ctx, s)
-	}
-	var err error
-	if i < len(c.hosts) && len(c.hosts) > 1 {
-		err = c.VisitAll(ctx, c.servers[i:i+1], visit)[0]
-	} else {
-		err = visit(ctx, i)
-	}
-	if err == nil {
-		return s, nil
-	}
-	if limited.Err() != nil && ctx.Err() == nil {
-		err = target.Annotate(err, errDown, "")
-		if s == nil { // if only the probe hung, the server still accepts logins and must be verified
-			c.hung[i] = err
+// closeAll closes the sessions that are not nil.
+func closeAll(sessions []*session) {
+	for _, s := range sessions {
+		if s != nil {
+			s.close()
 		}
 	}
-	if s != nil {
-		s.close()
-	}
-	return nil, err
 }
 
 func (s *session) read(ctx context.Context) error {
@@ -215,19 +183,31 @@ func (s *session) modifyIf(ctx context.Context, filter string, r *ldap.ModifyReq
 // server a conditional write whose condition is always false, so nothing is modified. A writable
 // server responds that the condition failed. A replica rejects the write itself.
 func (c *call) primary(ctx context.Context) (*session, error) {
+	sessions := make([]*session, len(c.hosts))
+	defer closeAll(sessions)
+	first, errs := c.FindFirst(ctx, c.hosts, target.Patience, func(ctx context.Context, i int) (_ bool, err error) {
+		if sessions[i], err = c.open(ctx, c.hosts[i]); err == nil {
+			err = sessions[i].modifyIf(ctx, "(!(objectClass=*))", ldap.NewModifyRequest(c.dn, nil))
+		}
+		if errors.Is(err, errChanged) {
+			err = nil
+		}
+		return err == nil, err
+	})
+	if first >= 0 {
+		for i, err := range errs[:first] {
+			// If only the write hung, the server still accepts logins and must be verified.
+			if sessions[i] == nil && errors.Is(err, errDown) {
+				c.hung[i] = err
+			}
+		}
+		s := sessions[first]
+		sessions[first] = nil
+		return s, nil
+	}
 	var why error
 	replicas := 0
-	for i := range c.hosts {
-		s, err := c.openServer(ctx, i, func(ctx context.Context, s *session) error {
-			err := s.modifyIf(ctx, "(!(objectClass=*))", ldap.NewModifyRequest(c.dn, nil))
-			if errors.Is(err, errChanged) {
-				return nil
-			}
-			return err
-		})
-		if err == nil {
-			return s, nil
-		}
+	for _, err := range errs {
 		if errors.Is(err, errReplica) {
 			replicas++
 		} else if why == nil || errors.Is(why, errDown) {
@@ -240,15 +220,31 @@ func (c *call) primary(ctx context.Context) (*session, error) {
 	return nil, why
 }
 
+// openAll opens a session on each of c.servers, and returns the sessions and errors in the same
+// order. A server that hangs fails with errDown. The caller must call closeAll.
+func (c *call) openAll(ctx context.Context) ([]*session, []error) {
+	sessions := make([]*session, len(c.servers))
+	open := func(ctx context.Context, i int, enough func()) (err error) {
+		if c.hung[i] != nil {
+			return c.hung[i]
+		}
+		if sessions[i], err = c.open(ctx, c.servers[i]); err == nil && i < len(c.hosts) {
+			enough()
+		}
+		return err
+	}
+	return sessions, c.VisitAll(ctx, c.servers, len(c.hosts), target.Patience, open)
+}
+
 // forEachServer calls f with a session on each server. It skips servers in c.hosts that are down,
 // because replication updates them when they come back. At least one server in c.hosts must be up.
 func (c *call) forEachServer(ctx context.Context, f func(*session) error) error {
+	sessions, errs := c.openAll(ctx)
+	defer closeAll(sessions)
 	down := 0
-	for i := range c.servers {
-		s, err := c.openServer(ctx, i, nil)
+	for i, err := range errs {
 		if err == nil {
-			err = f(s)
-			s.close()
+			err = f(sessions[i])
 		} else if i < len(c.hosts) && errors.Is(err, errDown) && down+1 < len(c.hosts) {
 			down, err = down+1, nil
 		}

@@ -238,11 +238,12 @@ func (rotator) DryRun(ctx context.Context, a target.Attempt) (r target.Report) {
 	if !r.Check(err, "one of the hosts takes changes, and shows the entry %s", c.dn) {
 		return r
 	}
+	sessions, errs := c.openAll(ctx)
+	defer closeAll(sessions)
 	for i, at := range c.servers {
-		s, err := c.openServer(ctx, i, nil)
+		err := errs[i]
 		if err == nil {
-			err = s.verifyOld(ctx)
-			s.close()
+			err = sessions[i].verifyOld(ctx)
 		}
 		if i < len(c.hosts) && errors.Is(err, errDown) {
 			r.Add(target.Warning,

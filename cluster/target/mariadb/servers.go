@@ -141,20 +141,19 @@ func (m serverOptions) connect(
 	for i, a := range all {
 		g.servers = append(g.servers, &server{session: &session{addr: a, Step: s}, required: i >= len(m.hosts)})
 	}
-	visit := func(ctx context.Context, i int) error {
+	visit := func(ctx context.Context, i int, enough func()) error {
 		session, err := openSession(ctx, s, all[i], admin, name, multiStatements)
-		if err != nil {
-			return err
+		if err == nil {
+			g.servers[i].session = session
+			err = g.servers[i].readState(ctx)
 		}
-		g.servers[i].session = session
-		return g.servers[i].readState(ctx)
+		if i < len(m.hosts) && err == nil && m.checkWritable(g.servers[i]) == nil {
+			enough()
+		}
+		return err
 	}
-	if len(all) == 1 {
-		g.servers[0].err = visit(ctx, 0)
-	} else {
-		for i, err := range s.VisitAll(ctx, all, visit) {
-			g.servers[i].err = err
-		}
+	for i, err := range s.VisitAll(ctx, all, len(m.hosts), target.Patience, visit) {
+		g.servers[i].err = err
 	}
 	g.primary, g.err = m.choosePrimary(s, g.servers[:len(m.hosts)])
 	return g

@@ -27,8 +27,8 @@ const maxMessageBytes = 128 << 10
 // server is a PostgreSQL server, and the database to connect to.
 type server struct {
 	target.Address
-	database     string
-	loginTimeout time.Duration // timeout for connecting and logging in
+	database string
+	required bool // the server is listed in the "verify_at" option
 }
 
 // session is a database connection that lasts for one rotation step or lease operation.
@@ -44,7 +44,7 @@ type session struct {
 
 // Sentinel errors that classify failed logins.
 var (
-	errDown          = errors.New("the server does not respond")
+	errDown          = target.ErrDown
 	errAuthenticated = errors.New("the server has accepted the password, and rejected the session for another reason")
 	errPooler        = errors.New("a pooler rejects the login")
 )
@@ -59,7 +59,7 @@ func openSession(ctx context.Context, s target.Step, server server, l target.Log
 	}
 	c.Host, c.Port, c.Database, c.TLSConfig = server.Host, uint16(server.Port), server.database, server.TLS
 	c.User, c.Password = l.Username, string(l.Password.Reveal())
-	c.Fallbacks, c.ConnectTimeout = nil, server.loginTimeout
+	c.Fallbacks, c.ConnectTimeout, c.LookupFunc = nil, 0, outbound.KeepName
 	c.RuntimeParams = map[string]string{"application_name": name, "client_encoding": "UTF8"}
 	c.MaxProtocolMessageBodyLen = maxMessageBytes
 	// After an error, the driver would connect again in the background to cancel the statement. A
@@ -72,9 +72,6 @@ func openSession(ctx context.Context, s target.Step, server server, l target.Log
 			return nil, net.ErrClosed
 		}
 		return server.DialDatabase(ctx, network, address)
-	}
-	if server.Route() != outbound.Direct {
-		c.LookupFunc = outbound.KeepName
 	}
 	// never send the password itself, and reject a server that skips authentication
 	c.RequireAuth = "scram-sha-256"

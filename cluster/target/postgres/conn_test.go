@@ -2,6 +2,7 @@ package postgres
 
 import (
 	"context"
+	"fmt"
 	"testing"
 	"time"
 
@@ -39,4 +40,29 @@ func TestClosedSessionDoesNotWaitForItsServer(t *testing.T) {
 	case <-time.After(10 * time.Second): // the driver's own limit is 15 s
 		t.Error("the driver still holds the session")
 	}
+}
+
+// The login takes longer than a server may need before it is skipped, and the other server hangs.
+func TestSlowPrimaryIsFound(t *testing.T) {
+	t.Parallel()
+	db := servertest.StartPostgres(t)
+	db.CreateRotator(t, "rotator", "rotator-password")
+	slow, hung := servertest.StartProxy(t, db.Port), servertest.StartProxy(t, db.Port)
+	config := db.Config()
+	config["host"] = fmt.Sprintf("%s:%d,%[1]s:%[3]d", servertest.Host, slow.Port, hung.Port)
+	c, err := readOptions(config)
+	if err != nil {
+		t.Fatal(err)
+	}
+	hung.Freeze(0)
+	slow.Freeze(0)
+	defer time.AfterFunc(patience+time.Second/2, slow.Thaw).Stop()
+	login := target.Login{Username: "rotator", Password: secret.Copy([]byte("rotator-password"))}
+	s, err := discover(t.Context(), target.Step{}, c.hosts, false, func(ctx context.Context, at server) (*session, error) {
+		return openPrepared(ctx, target.Step{}, at, login, "test")
+	}).firstPrimary()
+	if err != nil {
+		t.Fatal(err)
+	}
+	s.close()
 }

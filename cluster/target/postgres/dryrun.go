@@ -158,7 +158,7 @@ func (v *preflight) checkPrivileges(ctx context.Context) error {
 // password. The check starts a login but does not complete it. No password is needed, because the
 // server applies pg_hba.conf before asking for one.
 func (v *preflight) checkHostRules(ctx context.Context) error {
-	for i, err := range v.forEachServer(func(at server) error {
+	for i, err := range v.forEachServer(ctx, func(ctx context.Context, at server) error {
 		if _, err := at.salt(ctx, v.next); err != nil {
 			return loginError(ctx, v.Step, at, err, v.next, false)
 		}

@@ -14,18 +14,39 @@ import (
 
 const defaultPort = 5432
 
-// readServers reads an option that lists servers. With several servers the login timeout is
-// shorter, because one rotation step may wait for an unreachable server several times.
-func readServers(o *target.Options, name string, like target.Address) []server {
-	list, database, timeout := o.Addresses(name, like), o.Text("database", "postgres"), 10*time.Second
-	if len(list) > 1 {
-		timeout = 3 * time.Second
-	}
-	var servers []server
+// patience is shorter than target.Patience, because one rotation step may wait for an unreachable
+// server several times.
+const patience = 3 * time.Second
+
+// readServers reads an option that lists servers.
+func readServers(o *target.Options, name string, like target.Address) (servers []server) {
+	list, database := o.Addresses(name, like), o.Text("database", "postgres")
 	for _, a := range list {
-		servers = append(servers, server{a, database, timeout})
+		servers = append(servers, server{a, database, name == "verify_at"})
 	}
 	return servers
+}
+
+// visitAll calls f for all servers at the same time, and returns the errors in the same order. Once
+// f has returned true for a server of the "host" option, servers that hang are skipped (see
+// target.Step.VisitAll). The servers of that option must come first.
+func visitAll(
+	ctx context.Context, s target.Step, servers []server, f func(ctx context.Context, i int) (bool, error),
+) []error {
+	hosts := slices.IndexFunc(servers, func(at server) bool { return at.required })
+	if hosts < 0 {
+		hosts = len(servers)
+	}
+	return s.VisitAll(ctx, addressesOf(servers), hosts, patience, func(ctx context.Context, i int, enough func()) error {
+		if hosts == 0 {
+			enough()
+		}
+		ok, err := f(ctx, i)
+		if ok && i < hosts {
+			enough()
+		}
+		return err
+	})
 }
 
 func addressesOf(servers []server) (all []target.Address) {
@@ -43,19 +64,33 @@ type discovery struct {
 	errs                []error // errors from the servers that could not be connected to
 }
 
-// discover connects to the servers in order, and asks each whether it accepts writes, as libpq does
-// for target_session_attrs=read-write. It stops at the first primary unless the `all` argument is
-// true.
+// discover connects to the servers, and asks each whether it accepts writes, as libpq does for
+// target_session_attrs=read-write. Unless the `all` argument is true, it tries them in order and
+// stops at the first primary.
 func discover(
 	ctx context.Context, s target.Step, servers []server, all bool,
 	connect func(context.Context, server) (*session, error),
 ) discovery {
+	sessions := make([]*session, len(servers))
+	isPrimary := func(ctx context.Context, i int) (_ bool, err error) {
+		sessions[i], err = connect(ctx, servers[i])
+		return err == nil && !sessions[i].readOnly, err
+	}
+	var errs []error
+	if all {
+		errs = visitAll(ctx, s, servers, isPrimary)
+	} else {
+		_, errs = s.FindFirst(ctx, addressesOf(servers), patience, isPrimary)
+	}
 	found := discovery{Step: s}
 	var seen []string
-	for _, at := range servers {
-		p, err := connect(ctx, at)
+	for i, err := range errs {
+		p := sessions[i]
 		switch {
 		case err != nil:
+			if p != nil { // the login succeeded just as the server was skipped
+				p.close()
+			}
 			found.errs = append(found.errs, err)
 			continue
 		case slices.Contains(seen, p.started):
@@ -65,9 +100,7 @@ func discover(
 		default:
 			found.primaries = append(found.primaries, p)
 		}
-		if seen = append(seen, p.started); !all && found.primaries != nil {
-			break
-		}
+		seen = append(seen, p.started)
 	}
 	return found
 }
@@ -166,15 +199,12 @@ func (c *call) canSkip(i int, err error) bool { return i < len(c.hosts) && error
 
 // forEachServer calls f for all servers at the same time, and returns the results in the order of
 // servers.
-func (c *call) forEachServer(f func(server) error) []error {
+func (c *call) forEachServer(ctx context.Context, f func(context.Context, server) error) []error {
 	servers := c.servers()
-	errs := make([]error, len(servers))
-	var all sync.WaitGroup
-	for i, at := range servers {
-		all.Go(func() { errs[i] = target.Recover(c.Kind, func() error { return f(at) }) })
-	}
-	all.Wait()
-	return errs
+	return visitAll(ctx, c.Step, servers, func(ctx context.Context, i int) (bool, error) {
+		err := f(ctx, servers[i])
+		return !errors.Is(err, errDown), err
+	})
 }
 
 // verifyLogin returns nil if a server accepts a password, even if a connection limit or a missing
@@ -190,7 +220,7 @@ func (c *call) verifyLogin(ctx context.Context, at server, l target.Login) error
 		return err
 	}
 	defer s.close()
-	ctx, cancel := context.WithTimeout(ctx, at.loginTimeout)
+	ctx, cancel := context.WithTimeout(ctx, 10*time.Second) // a pooler queues the query if it cannot log in
 	defer cancel()
 	// Send a query, because a connection pooler does not log in to PostgreSQL until the first
 	// query.
@@ -223,11 +253,16 @@ func (c *call) verifyEverywhere(ctx context.Context, l target.Login) error {
 		return slices.Index(c.hosts, s.server), nil
 	})
 	return retryWhileBehind(ctx, func() error {
-		errs := c.forEachServer(func(at server) error { return c.verifyLogin(ctx, at, l) })
+		errs := c.forEachServer(ctx, func(ctx context.Context, at server) error { return c.verifyLogin(ctx, at, l) })
 		if slices.ContainsFunc(errs, target.IsRejected) {
-			if i, err := primary(); err != nil {
+			i, err := primary()
+			if err != nil {
 				return err
-			} else if errs[i] != nil {
+			}
+			if errors.Is(errs[i], errDown) { // the primary was skipped, because it is slower than a standby
+				errs[i] = c.verifyLogin(ctx, c.hosts[i], l)
+			}
+			if errs[i] != nil {
 				return target.PermanentIfRejected(errs[i])
 			}
 		}
@@ -253,7 +288,7 @@ func (c *call) awaitRejection(ctx context.Context, l target.Login) error {
 		return nil
 	}
 	return retryWhileBehind(ctx, func() error {
-		errs := c.forEachServer(func(at server) error { return c.verifyLogin(ctx, at, l) })
+		errs := c.forEachServer(ctx, func(ctx context.Context, at server) error { return c.verifyLogin(ctx, at, l) })
 		if i := slices.IndexFunc(errs, target.IsBlocked); i >= 0 {
 			return errs[i]
 		}

@@ -82,7 +82,7 @@ func (c *call) sendToCompanion(ctx context.Context, at target.Address, request c
 	if err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
+	ctx, cancel := context.WithTimeout(ctx, 15*time.Second) // half of a step, to leave time for the other companions
 	defer cancel()
 	r, err := http.NewRequestWithContext(ctx, http.MethodPost, companionPath, bytes.NewReader(body))
 	if err != nil {

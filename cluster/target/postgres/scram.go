@@ -121,8 +121,6 @@ var (
 
 // salt opens a new connection and returns the salt of a role's password (see saltOf).
 func (s server) salt(ctx context.Context, role string) (salt scramSalt, err error) {
-	ctx, cancel := context.WithTimeout(ctx, s.loginTimeout)
-	defer cancel()
 	conn, err := s.DialDatabase(ctx, "tcp", s.String())
 	if err != nil {
 		return salt, err

@@ -9,26 +9,16 @@ import (
 	"crypto/sha256"
 	"encoding/base64"
 	"encoding/json"
-	"net"
+	"errors"
 	"net/http"
 	"net/url"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/hizo/hizo/cluster/target"
 	"github.com/hizo/hizo/cluster/target/internal/jsonapi"
 	"github.com/hizo/hizo/transport/outbound"
 )
-
-// dialTimeout is short, so that one unreachable node leaves time to try the others.
-const dialTimeout = 2 * time.Second
-
-func dial(ctx context.Context, route outbound.Route, address string) (net.Conn, error) {
-	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
-	defer cancel()
-	return outbound.Dial(ctx, route, address)
-}
 
 // rotator implements target.Target.
 type rotator struct{}
@@ -82,7 +72,7 @@ func (rotator) call(ctx context.Context, name string, a target.Attempt, f func(*
 		if host.TLS == nil {
 			base.Scheme = "http"
 		}
-		node := jsonapi.NewClient(c.Step, base, host.TLS, dial)
+		node := jsonapi.NewClient(c.Step, base, host.TLS, outbound.Dial)
 		defer node.Close()
 		c.nodes = append(c.nodes, node)
 	}
@@ -90,21 +80,22 @@ func (rotator) call(ctx context.Context, name string, a target.Attempt, f func(*
 	return f(c)
 }
 
-// findHung sets c.hung for each node in the "host" option that does not respond in time (see
-// target.Step.VisitAll). Such nodes are treated as down. If no node responds in time, findHung
-// marks none, because they may all just be slow.
+// findHung sets c.hung for each node in the "host" option that responds much later than another one
+// (see target.Step.VisitAll). Such nodes are treated as down.
 func (c *call) findHung(ctx context.Context) {
 	c.hung = make([]bool, len(c.nodes))
 	if len(c.hosts) < 2 {
 		return
 	}
-	errs := c.VisitAll(ctx, c.hosts, func(ctx context.Context, i int) error {
+	probe := func(ctx context.Context, i int, enough func()) error {
 		_, err := c.nodes[i].Send(ctx, http.MethodHead, "/", nil, nil) // any status will do
-		c.hung[i] = ctx.Err() != nil
+		if err == nil {
+			enough()
+		}
 		return err
-	})
-	if !slices.Contains(errs, nil) {
-		clear(c.hung)
+	}
+	for i, err := range c.VisitAll(ctx, c.hosts, len(c.hosts), target.Patience, probe) {
+		c.hung[i] = errors.Is(err, target.ErrDown)
 	}
 }
 
@@ -156,7 +147,7 @@ func (c *call) canSkip(ctx context.Context, i int) bool {
 	if i >= len(c.hosts) {
 		return false
 	}
-	conn, err := dial(ctx, outbound.HTTPS.IfTLS(c.hosts[i].TLS), c.hosts[i].String())
+	conn, err := outbound.Dial(ctx, outbound.HTTPS.IfTLS(c.hosts[i].TLS), c.hosts[i].String())
 	if err == nil {
 		_ = conn.Close() // nothing was sent, so a close error is harmless
 	}

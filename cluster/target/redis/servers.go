@@ -44,6 +44,8 @@ type serverOptions struct {
 	// name of the disabled ACL user whose key patterns store the discovered server addresses
 	listUser string
 	save     string
+	// the call can succeed without the other servers, so it waits only briefly for them
+	needsOnlyPrimary bool
 }
 
 func readServerOptions(o *target.Options) serverOptions {
@@ -135,17 +137,20 @@ func (r serverOptions) connect(ctx context.Context, s target.Step, admin target.
 	}
 	visit := func(all []target.Address, found bool) {
 		servers := make([]*node, len(all))
-		one := func(ctx context.Context, i int) (err error) {
+		optional := 0
+		if r.needsOnlyPrimary {
+			optional = len(all)
+		}
+		errs := s.VisitAll(ctx, all, optional, target.Patience, func(ctx context.Context, i int, enough func()) (err error) {
+			if g.hasPrimary() || len(g.servers) > 0 && optional == 0 {
+				enough() // leave time for the servers of the earlier rounds
+			}
 			servers[i], err = r.visit(ctx, s, all[i], found, target.AdminLogin(admin))
+			if err == nil && servers[i].primary {
+				enough()
+			}
 			return err
-		}
-		var errs []error
-		if len(all) == 1 && !found && r.sentinels == nil {
-			// with only one server, skip the shorter per-server timeout of VisitAll
-			errs = []error{one(ctx, 0)}
-		} else {
-			errs = s.VisitAll(ctx, all, one)
-		}
+		})
 		for i, err := range errs {
 			if server := servers[i]; server != nil {
 				g.servers, seen[server.remote] = append(g.servers, server), true
@@ -202,13 +207,13 @@ func (r serverOptions) ignores(a target.Address) bool {
 // announce any address. If the check relied on DNS, the result holds the resolved IP address.
 // Resolving the name again could yield a different, untrusted address.
 func (r serverOptions) resolveTrusted(ctx context.Context, s target.Step, a target.Address) (target.Address, error) {
-	ips, err := net.DefaultResolver.LookupNetIP(ctx, "ip", a.Host)
+	ips, err := outbound.Lookup(ctx, a.Host)
 	if err != nil {
 		return a, s.Transient(ctx.Err(), "the name of %s has no IP address", a)
 	}
 	for _, named := range slices.Concat(r.named, r.sentinels) {
 		// Ignore lookup errors. A configured name that does not resolve simply matches nothing.
-		known, _ := net.DefaultResolver.LookupNetIP(ctx, "ip", named.Host)
+		known, _ := outbound.Lookup(ctx, named.Host)
 		for _, ip := range ips {
 			same := slices.ContainsFunc(known, func(k netip.Addr) bool { return k.Unmap() == ip.Unmap() })
 			if same && (r.networks == nil || named.Port == a.Port) {
@@ -316,7 +321,7 @@ func (s *node) findReplicas(ctx context.Context) error {
 // be reachable.
 func (r serverOptions) askSentinels(ctx context.Context, s target.Step, l target.Login) ([]string, error) {
 	discovered := make([][]string, len(r.sentinels))
-	errs := s.VisitAll(ctx, r.sentinels, func(ctx context.Context, i int) error {
+	ask := func(ctx context.Context, i int, enough func()) error {
 		session, err := dial(ctx, s, r.sentinels[i])
 		if err != nil {
 			return err
@@ -338,8 +343,12 @@ func (r serverOptions) askSentinels(ctx context.Context, s target.Step, l target
 			f := replyFields(server)
 			discovered[i] = append(discovered[i], net.JoinHostPort(f["ip"], f["port"]))
 		}
+		if err == nil {
+			enough()
+		}
 		return err
-	})
+	}
+	errs := s.VisitAll(ctx, r.sentinels, len(r.sentinels), target.Patience, ask)
 	if slices.Contains(errs, nil) {
 		return slices.Concat(discovered...), nil
 	}

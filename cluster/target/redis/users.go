@@ -57,6 +57,7 @@ func beginUserCall(ctx context.Context, u target.User, name string) (*userCall, 
 	if err := c.Begin("redis", name, u, err); err != nil {
 		return nil, nil, err
 	}
+	c.needsOnlyPrimary = name == "create" || name == "renew"
 	return c, c.connect(ctx, c.Step, u.Admin), nil
 }
 

@@ -15,16 +15,14 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"time"
 
 	"github.com/hizo/hizo/cluster/target"
 	"github.com/hizo/hizo/transport/outbound"
 )
 
 const (
-	maxResponseBytes = 1 << 20          // maximum size of a response body
-	elementSize      = 192              // estimated memory of a decoded JSON value, in bytes
-	requestTimeout   = 10 * time.Second // time limit for one request and its response
+	maxResponseBytes = 1 << 20 // maximum size of a response body
+	elementSize      = 192     // estimated memory of a decoded JSON value, in bytes
 )
 
 // Client calls a JSON API at one origin, for the duration of one rotation step. It follows no
@@ -49,8 +47,6 @@ func (h Client) Close() { h.transport.CloseIdleConnections() }
 // Send sends one request. The `path` argument must be escaped and begin with a slash. A non-nil
 // `body` is sent as JSON. An HTTP error status is returned in the Response, not as an error.
 func (h Client) Send(ctx context.Context, method, path string, headers map[string]string, body any) (Response, error) {
-	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
-	defer cancel()
 	var data []byte
 	if body != nil {
 		var err error
