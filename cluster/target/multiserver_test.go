@@ -42,7 +42,8 @@ func TestSlowServersAreNotDown(t *testing.T) {
 				}
 				errs := Step{}.VisitAll(ctx, make([]Address, 3), 2, Patience, visit)
 				for i, err := range errs {
-					if needed := i == 2 || logins[i] <= max(Patience, logins[primary]); needed && logins[i] != hangs && err != nil {
+					needed := i == 2 || logins[i] <= max(Patience, logins[primary])
+					if needed && logins[i] != hangs && err != nil {
 						t.Errorf("%v, primary %d: server %d is skipped", logins, primary, i)
 					}
 				}

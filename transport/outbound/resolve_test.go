@@ -59,14 +59,15 @@ func TestFailedNameServersDelayLittle(t *testing.T) {
 				return nil, nil
 			}}
 			start := time.Now()
-			_, err := hedge(t.Context(), func(ctx context.Context, r *net.Resolver, claim func() bool) (_ bool, err error) {
+			query := func(ctx context.Context, r *net.Resolver, claim func() bool) (_ bool, err error) {
 				for i := range c.delays {
 					if _, err = r.Dial(ctx, "udp", fmt.Sprint(i)); err == nil {
 						return claim(), nil
 					}
 				}
 				return false, err
-			})
+			}
+			_, err := hedge(t.Context(), query)
 			if took := time.Since(start); err != nil || took != c.want {
 				t.Errorf("%v: %v after %v, want success after %v", c.delays, err, took, c.want)
 			}
@@ -91,7 +92,7 @@ func TestLostQueriesAreHedged(t *testing.T) {
 		},
 	} {
 		start := time.Now()
-		net.DefaultResolver = &net.Resolver{PreferGo: true, Dial: func(ctx context.Context, _, _ string) (net.Conn, error) {
+		dial := func(ctx context.Context, _, _ string) (net.Conn, error) {
 			if time.Since(start) < hedgeDelay {
 				<-ctx.Done()
 				return nil, ctx.Err()
@@ -99,7 +100,8 @@ func TestLostQueriesAreHedged(t *testing.T) {
 			client, server := net.Pipe()
 			go serveDNS(server)
 			return client, nil
-		}}
+		}
+		net.DefaultResolver = &net.Resolver{PreferGo: true, Dial: dial}
 		ctx, cancel := context.WithTimeout(t.Context(), 4*time.Second) // less than the resolver's own timeout
 		if got := resolve(ctx); !slices.Equal(got, []netip.Addr{want}) {
 			t.Errorf("%s: got %v", name, got)

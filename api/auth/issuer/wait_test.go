@@ -26,7 +26,8 @@ func TestLoginsWaitForASlowIssuer(t *testing.T) {
 				time.Sleep(c.fetch)
 				return nil, net.ErrClosed
 			}
-			r := &remote{conf: Config{URL: "https://ci.example"}, fetcher: f, transport: outbound.New(outbound.Config{Dial: dial})}
+			transport := outbound.New(outbound.Config{Dial: dial})
+			r := &remote{conf: Config{URL: "https://ci.example"}, fetcher: f, transport: transport}
 			ctx, cancel := context.WithTimeout(t.Context(), c.deadline)
 			defer cancel()
 			start := time.Now()

@@ -58,9 +58,10 @@ func TestSlowPrimaryIsFound(t *testing.T) {
 	slow.Freeze(0)
 	defer time.AfterFunc(patience+time.Second/2, slow.Thaw).Stop()
 	login := target.Login{Username: "rotator", Password: secret.Copy([]byte("rotator-password"))}
-	s, err := discover(t.Context(), target.Step{}, c.hosts, false, func(ctx context.Context, at server) (*session, error) {
+	connect := func(ctx context.Context, at server) (*session, error) {
 		return openPrepared(ctx, target.Step{}, at, login, "test")
-	}).firstPrimary()
+	}
+	s, err := discover(t.Context(), target.Step{}, c.hosts, false, connect).firstPrimary()
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -141,7 +141,7 @@ func (r serverOptions) connect(ctx context.Context, s target.Step, admin target.
 		if r.needsOnlyPrimary {
 			optional = len(all)
 		}
-		errs := s.VisitAll(ctx, all, optional, target.Patience, func(ctx context.Context, i int, enough func()) (err error) {
+		one := func(ctx context.Context, i int, enough func()) (err error) {
 			if g.hasPrimary() || len(g.servers) > 0 && optional == 0 {
 				enough() // leave time for the servers of the earlier rounds
 			}
@@ -150,8 +150,8 @@ func (r serverOptions) connect(ctx context.Context, s target.Step, admin target.
 				enough()
 			}
 			return err
-		})
-		for i, err := range errs {
+		}
+		for i, err := range s.VisitAll(ctx, all, optional, target.Patience, one) {
 			if server := servers[i]; server != nil {
 				g.servers, seen[server.remote] = append(g.servers, server), true
 				discovered = append(append(discovered, server.neighbors...), server.stored...)
