@@ -47,7 +47,8 @@ func request(t *testing.T, method, url string, header ...string) (http.Header, [
 
 // A download can contain the API key by coincidence. For example, a tokenizer's vocabulary has
 // words that are also used as passwords. The proxy must not silently mask them, because that would
-// corrupt the file, as in ansible/ansible#68400.
+// corrupt the file, as the uri module of Ansible 2.3.0.0 does (ansible/ansible#24073; see also
+// #68400).
 func TestWithholdingIsNeverSilent(t *testing.T) {
 	const file = `{"password":2,"passwords":3}`
 	options := startAPI(t, false, func(w http.ResponseWriter, r *http.Request) {
@@ -248,8 +249,9 @@ func TestDecodingNeedsLittleMemory(t *testing.T) {
 	}
 }
 
-// Google's APIs take ?key=KEY, Datadog takes DD-API-KEY, and Django REST framework takes
-// "Authorization: Token KEY" (NVIDIA/OpenShell#708, vectordotdev/vector#2441).
+// Google's APIs, such as YouTube Data API v3, take ?key=KEY. Datadog's API v1 and v2 take
+// DD-API-KEY, and Django REST framework 3 takes "Authorization: Token KEY" (their API references;
+// NVIDIA/OpenShell#708, vectordotdev/vector#2441).
 func TestKeyInAnyHeaderOrParameter(t *testing.T) {
 	seen := make(chan string, 1)
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

@@ -8,8 +8,8 @@ import (
 	"github.com/hizo/hizo/cluster/sink"
 )
 
-// Datadog's log intake requires the API key in the DD-API-KEY header or in the dd-api-key query
-// parameter. Otherwise it responds with 403 (vectordotdev/vector#2441).
+// Datadog's log intake, API v2, requires the API key in the DD-API-KEY header or in the dd-api-key
+// query parameter. Otherwise it responds with 403 (its API reference; vectordotdev/vector#2441).
 func TestKeyInHeaderOrQuery(t *testing.T) {
 	for _, kind := range []string{"https", "otlp"} {
 		for auth, want := range map[string]string{

@@ -113,6 +113,8 @@ class Migration(unittest.TestCase):
                 self.assertIn(shows, self.shell(f"VAULT_ADDR={url} VAULT_CACERT={CA} VAULT_TOKEN={TOKEN} vault {command} || true"))
         self.assertEqual(same, 50)
 
+        for where in "old/x", "old/x new/db":  # neither import reads old/data/x
+            self.assertRegex(self.shell(f"hizo secret import {where} --from vault"), "skip +old/x +clients that read old/data/x")
         self.assertRegex(self.shell("hizo secret import upper Upper/ --from vault"), "clients of Upper/ +replace this prefix with upper/")
         self.assertIn("unset VAULT_NAMESPACE", self.shell("VAULT_NAMESPACE=team hizo secret import new --from vault"))
 

@@ -19,11 +19,32 @@ const MountsPath = "sys/internal/ui/mounts/"
 // KindV1 is the kind of a path that has the form of KV version 1, MOUNT/PATH.
 const KindV1 = "v1"
 
-// isKind reports whether a segment names an endpoint of KV version 2 in Vault or OpenBao.
-func isKind(segment string) bool {
-	return slices.Contains([]string{
-		"data", "metadata", "delete", "undelete", "destroy", "subkeys", "detailed-metadata",
-	}, segment)
+// kinds are the endpoints of KV version 2 in Vault or OpenBao.
+var kinds = []string{"data", "metadata", "delete", "undelete", "destroy", "subkeys", "detailed-metadata"}
+
+// isKind reports whether a segment names an endpoint of KV version 2.
+func isKind(segment string) bool { return slices.Contains(kinds, segment) }
+
+// V2Paths returns every API path that Request.KV resolves to a secret by the rules of KV version 2.
+// For team/db, these include team/data/db and team/db/metadata.
+func V2Paths(secret name.Resource) (paths []string) {
+	segments := strings.Split(secret.String(), "/")
+	for i := 1; i <= len(segments); i++ {
+		for _, kind := range kinds {
+			r := Request{Path: strings.Join(slices.Concat(segments[:i], []string{kind}, segments[i:]), "/")}
+			if _, _, path, err := r.KV(); err == nil && path == secret.Path {
+				paths = append(paths, r.Path)
+			}
+		}
+	}
+	return paths
+}
+
+// CutKind removes the name of an endpoint of KV version 2 from the start of a path below a mount.
+// If the path does not start with one, it returns false.
+func CutKind(path string) (rest string, found bool) {
+	first, rest, _ := strings.Cut(path, "/")
+	return rest, isKind(first)
 }
 
 // without returns the path that consists of all segments except the one at index i.

@@ -239,7 +239,7 @@ func testMoved(s *stage) {
 }
 
 // Every response that contains the credential is reported to the user and in the audit log. Silent
-// masking damages data, as in ansible/ansible#68400.
+// masking damages data, as in the uri module of Ansible 2.3.0.0 (ansible/ansible#24073).
 func testWithheld(s *stage) {
 	notes := make(chan string, 100)
 	s.cfg.Note = func(format string, args ...any) { notes <- fmt.Sprintf(format, args...) }

@@ -7,9 +7,9 @@ import (
 	"testing"
 )
 
-// Some services accept an API key in the URL: Datadog as ?dd-api-key= (vectordotdev/vector#2441),
-// and Azure as ?code= or ?sig=. hizo must warn about such a URL in an option, because the key would
-// be recorded in the audit log.
+// Some services accept an API key in the URL: Datadog's log intake, API v2, as ?dd-api-key=
+// (vectordotdev/vector#2441), Azure Functions 4.x as ?code=, and Azure Storage as ?sig=. hizo must
+// warn about such a URL in an option, because the key would be recorded in the audit log.
 func TestWarningOfKeyInURL(t *testing.T) {
 	for query, want := range map[string]bool{
 		"?dd-api-key=s3cret": true, "?a=1&Token=s3cret": true, "?a=1;sig=s3cret": true, "?code=s3cret": true,

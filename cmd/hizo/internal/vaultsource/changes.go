@@ -1,6 +1,8 @@
 package vaultsource
 
 import (
+	"context"
+	"errors"
 	"fmt"
 	"net/http"
 	"strings"
@@ -39,9 +41,14 @@ func (c *Changes) AddSecret(s Secret, to name.Resource, version uint32) {
 	}
 	if s.Version == 0 {
 		c.Add(s.Mount, "KV version 1 serves only reads and lists: write with version 2; "+
-			"templates and `vault kv` detect version 2, and find KEY at data.KEY")
-		if kind, _ := resolve(to.String()); kind != wire.KindV1 {
-			c.Add(s.Path, fmt.Sprintf("read it with KV version 2, at %s/data/%s", to.Vault, to.Path))
+			"templates and `vault kv` detect version 2, and find KEY at data.KEY; "+
+			"a segment such as data in a path also selects version 2")
+		if kind, other := resolve(to.String()); kind != wire.KindV1 {
+			how := fmt.Sprintf("read it with KV version 2, at %s/data/%s", to.Vault, to.Path)
+			if !strings.HasSuffix(other, "/") {
+				how += "; a version 1 read can get " + other
+			}
+			c.Add(s.Path, how)
 		}
 		return
 	}
@@ -75,20 +82,58 @@ func resolve(apiPath string) (kind, secret string) {
 	return kind, vault + "/" + path
 }
 
-// Shadowed finds the secrets whose paths would collide in Hizo's Vault API. For example, Hizo
-// treats a read of the KV version 1 secret legacy/data/app as a KV version 2 read of legacy/app.
-// The result maps the path of the secret that Hizo would serve (legacy/app) to the path of the
-// secret that the client meant (legacy/data/app).
-func (c *Content) Shadowed() map[string]string {
-	shadowed := map[string]string{}
-	for _, s := range c.Secrets {
-		apiPath := s.Path
-		if s.Version != 0 {
-			apiPath = s.Mount + "data/" + strings.TrimPrefix(s.Path, s.Mount)
-		}
-		if _, reached := resolve(apiPath); reached != s.Path {
-			shadowed[reached] = s.Path
+// Collision returns an API path that means something else in Vault, but would reach `secret` in
+// Hizo, or "" if there is none. The import must not store such a secret: Hizo has no mount table,
+// so it cannot tell the two meanings apart. For example, a read of the KV version 1 secret
+// legacy/data/app is also the version 2 read of legacy/app.
+//
+// Collision considers all mounts and secrets that the token can list, including those that are not
+// imported.
+func (c *Content) Collision(ctx context.Context, secret name.Resource) (string, error) {
+	for _, apiPath := range wire.V2Paths(secret) {
+		for _, m := range c.engines {
+			path, inside := strings.CutPrefix(apiPath, m.path)
+			rest, hasKind := wire.CutKind(path)
+			switch {
+			case m.path == apiPath+"/": // the CLI looks up this path for -mount
+				return apiPath, nil
+			case !inside:
+			case hasKind && m.Options.Version == "2":
+				if m.path+rest != secret.String() {
+					return apiPath, nil
+				}
+			default: // version 1, or a template that omits the endpoint of version 2
+				if found, err := c.exists(ctx, m, path); found || err != nil {
+					return apiPath, err
+				}
+			}
 		}
 	}
-	return shadowed
+	return "", nil
+}
+
+// exists reports whether Vault lists a secret in a mount. It lists each folder at most once, and
+// starts at the top, so that it rarely asks for a folder that does not exist.
+func (c *Content) exists(ctx context.Context, m mount, path string) (found bool, err error) {
+	folder := ""
+	for key := range strings.SplitAfterSeq(path, "/") {
+		at := m.at("metadata", folder)
+		keys, known := c.folders[at]
+		if !known {
+			if list, err := c.client.list(ctx, at); err == nil {
+				keys = make(map[string]bool, len(list))
+				for _, entry := range list {
+					keys[entry] = true
+				}
+			} else if !errors.Is(err, errDenied) {
+				return false, err
+			}
+			c.folders[at] = keys
+		}
+		if found = keys[key]; !found && keys != nil {
+			break
+		}
+		folder += key
+	}
+	return found, nil
 }

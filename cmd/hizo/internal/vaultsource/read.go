@@ -32,6 +32,10 @@ type Content struct {
 	Namespace string // namespace that was read; empty for the root namespace
 	Secrets   []Secret
 	Omitted   []Omission
+
+	client  *Client
+	engines []mount                    // all KV mounts, including those that were not read
+	folders map[string]map[string]bool // entries by the folder's API path; nil if listing is denied
 }
 
 type mount struct {
@@ -58,7 +62,7 @@ type reading struct {
 // Content.Omitted also lists the non-KV secrets engines, policies and auth methods, which cannot be
 // copied.
 func (c *Client) Read(ctx context.Context, below string) (*Content, error) {
-	r := &reading{Client: c, Content: Content{Namespace: c.namespace}}
+	r := &reading{c, Content{Namespace: c.namespace, client: c, folders: map[string]map[string]bool{}}}
 	mounts, err := c.mounts(ctx)
 	if err != nil {
 		return nil, err
@@ -66,13 +70,17 @@ func (c *Client) Read(ctx context.Context, below string) (*Content, error) {
 	for _, path := range slices.Sorted(maps.Keys(mounts.Secret)) {
 		m := mounts.Secret[path]
 		m.path = path
+		isKV := m.Type == "kv" || m.Type == "generic"
+		if isKV {
+			r.engines = append(r.engines, m)
+		}
 		folder, inside := strings.CutPrefix(below+"/", path)
 		if !inside {
 			folder = ""
 		}
 		switch {
 		case !inside && below != "" && !strings.HasPrefix(path, below+"/"):
-		case m.Type == "kv" || m.Type == "generic":
+		case isKV:
 			if err = r.tree(ctx, m, folder); err == nil && m.Options.Version == "2" {
 				err = r.settings(ctx, m)
 			}

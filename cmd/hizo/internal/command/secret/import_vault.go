@@ -34,7 +34,7 @@ func (c *importCmd) fromVault(s *cli.Session, cl *client.Client) error {
 		return err
 	}
 	plan := &importPlan{s: s, cl: cl, vaults: map[string]bool{}}
-	to, shadowed := strings.Trim(c.Where, "/"), content.Shadowed()
+	to := strings.Trim(c.Where, "/")
 	var changes vaultsource.Changes
 	if content.Namespace != "" {
 		changes.Add("namespace "+content.Namespace, "Hizo has no namespaces: unset VAULT_NAMESPACE")
@@ -48,7 +48,11 @@ func (c *importCmd) fromVault(s *cli.Session, cl *client.Client) error {
 			plan.addNote("skip", theirs.Path, err.Error()+": "+renameHint(theirs, path))
 			continue
 		}
-		if other := shadowed[path]; other != "" && path == theirs.Path {
+		other, err := content.Collision(s.Ctx, secret.Resource)
+		if err != nil {
+			return err
+		}
+		if other != "" {
 			plan.addNote("skip", path, "clients that read "+other+" would get it instead: "+renameHint(theirs, path))
 			continue
 		}
