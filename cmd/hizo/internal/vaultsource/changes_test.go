@@ -172,6 +172,12 @@ func TestClientsNeverGetAnotherSecret(t *testing.T) {
 		}
 		mounts := slices.Sorted(maps.Keys(source.mounts))
 		from := []string{"", "", strings.TrimSuffix(mounts[0], "/"), mounts[0] + "a"}[random.IntN(4)]
+		if seed == 0 { // too rare to be generated: a mount is also the version 2 path of a secret
+			from, *source = "", model{
+				map[string]string{"a/b/": "2", "a/data/b/a/": "2"},
+				map[string]bool{"a/b/a": true, "a/data/b/a/b/a": false},
+			}
+		}
 		content, err := client.Read(t.Context(), from)
 		if err != nil {
 			t.Fatal(err)
