@@ -226,6 +226,29 @@ func TestWriteDeadline(t *testing.T) {
 	}
 }
 
+// A follower or a sole voter gains nothing by exiting, and would come back sealed.
+func TestStalledWriteWaitsUnlessItBlocksFailover(t *testing.T) {
+	asked := make(chan struct{})
+	s, f := openFaulty(t, path(t), Config{
+		Exit: func(err error) { t.Errorf("exit: %v", err) }, WriteDeadline: time.Minute,
+		BlocksFailover: func() bool {
+			select {
+			case asked <- struct{}{}:
+			default:
+			}
+			return false
+		},
+	})
+	s.deadline = 50 * time.Millisecond
+	f.stall = make(chan struct{})
+	go func() {
+		<-asked
+		<-asked
+		close(f.stall)
+	}()
+	must(t, s.StoreLogs(entries(1, 3, 1)))
+}
+
 // A process that is suspended during a write for longer than the write deadline must not exit,
 // because the disk was not slow.
 func TestStoppedWhileWriting(t *testing.T) {

@@ -18,7 +18,8 @@ func (e *StalledError) Error() string {
 	return fmt.Sprintf("raft log %s: the disk did not finish a write (%s the log) within %s: this node stops so that another can lead; check the disk, then start it again", e.Path, e.What, e.After)
 }
 
-// guard runs a write, and exits the process if the write exceeds the deadline.
+// guard runs a write, and exits the process if the write exceeds the deadline while
+// Config.BlocksFailover is true. Otherwise it waits for the disk, as during a SAN failover.
 //
 // Exiting lets another node take over. A leader whose disk hangs cannot step down, but keeps
 // sending heartbeats (hashicorp/raft issues 503 and 666). Returning an error would be unsafe,
@@ -31,7 +32,10 @@ func (s *Store) guard(what string, write func() error) error {
 	const steps = 10
 	var over atomic.Bool // set by whichever happens first: the write returns or the deadline passes
 	timer := time.AfterFunc(s.deadline/steps, func() {
-		for range steps - 1 {
+		for step := 1; step < steps || !s.cfg.BlocksFailover(); step++ {
+			if step == steps {
+				s.log.Error("the disk has not finished a write: this node waits for it", "after", s.deadline)
+			}
 			time.Sleep(s.deadline / steps)
 			if over.Load() {
 				return

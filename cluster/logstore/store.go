@@ -43,6 +43,9 @@ type Config struct {
 	LockTimeout   time.Duration // maximum wait for a file that another process has locked; default 1 s
 	Exit          func(error)   // exits the process, possibly asynchronously; default os.Exit(1)
 	Logger        *slog.Logger
+	// BlocksFailover reports whether this node keeps another one from leading. Only then does a
+	// write that exceeds WriteDeadline exit the process. It must not block. The default is true.
+	BlocksFailover func() bool
 	// Room returns an error if the disk lacks space to append this many bytes of commands. If Room
 	// is nil, disk space is not checked.
 	Room    func(bytes int) error
@@ -108,6 +111,9 @@ func Open(path string, cfg Config) (*Store, error) {
 	}
 	if cfg.Snapshot == nil {
 		cfg.Snapshot = func() (uint64, uint64) { return 0, 0 }
+	}
+	if cfg.BlocksFailover == nil {
+		cfg.BlocksFailover = func() bool { return true }
 	}
 	if cfg.Exit == nil {
 		cfg.Exit = func(error) { os.Exit(1) }

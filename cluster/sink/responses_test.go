@@ -211,6 +211,8 @@ func TestSplunkWaitsForTheAcknowledgement(t *testing.T) {
 			case r.URL.Path == "/services/collector/event" && strings.Contains(body, `"index":"audit"`):
 				taken = time.Now()
 				return 200, `{"code":0,"ackId":0}`
+			case r.URL.Path == "/services/collector/ack" && time.Since(taken) < delay/2:
+				return 503, "" // a busy receiver
 			case r.URL.Path == "/services/collector/ack" && body == `{"acks":[0]}`:
 				return 200, fmt.Sprintf(`{"acks":{"0":%t}}`, time.Since(taken) >= delay)
 			}

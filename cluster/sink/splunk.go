@@ -106,11 +106,10 @@ func (h *splunkSender) awaitAck(ctx context.Context, id uint64) error {
 	to.Path = prefix + hecPath + "/ack"
 	for pause := 50 * time.Millisecond; ; pause = min(2*pause, 5*time.Second) {
 		a, err := h.post(ctx, &to, fmt.Appendf(nil, `{"acks":[%d]}`, id))
-		if err != nil {
-			return err
-		}
+		// Keep polling a busy receiver. It has the batch, so sending that again would duplicate it.
+		busy := err != nil || a.status == http.StatusTooManyRequests || a.status >= http.StatusInternalServerError
 		var response struct{ Acks map[uint64]bool }
-		if a.status != http.StatusOK || json.Unmarshal(a.body, &response) != nil {
+		if !busy && (a.status != http.StatusOK || json.Unmarshal(a.body, &response) != nil) {
 			return fmt.Errorf("%s gives no acknowledgements (status %d)", to.Path, a.status)
 		}
 		if response.Acks[id] {

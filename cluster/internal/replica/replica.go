@@ -49,6 +49,7 @@ type Replica struct {
 	raftConfig *raft.Config
 	parallel   *ParallelLog // wrapper around Logs that Raft writes through
 	metrics    *eventMetrics
+	started    atomic.Bool           // set once Raft is not nil
 	stalled    atomic.Pointer[error] // result of Stalled
 
 	reconfiguring sync.Mutex // held by Reconfigure
@@ -95,6 +96,7 @@ func (r *Replica) Start() (err error) {
 		return fmt.Errorf("start raft: %w", err)
 	}
 	r.parallel.SetRaft(r.Raft)
+	r.started.Store(true)
 	r.Proposer = NewProposer(r.Raft, func() int64 { return cfg.Clock().UnixMilli() }, r.Leader, r.IsLeader, cfg.Metrics)
 	r.registerGauges(cfg.Metrics)
 	r.Leaders.start(r.Raft, r.metrics.leaderChanges)

@@ -54,7 +54,7 @@ func (r *Replica) openStorage() (_ *Replica, err error) {
 	r.Snapshots = snaps
 	logs, err := logstore.Open(r.Path("raft.db"), logstore.Config{
 		Snapshot: snaps.Newest, Exit: r.Config.Halt, Logger: r.Config.Logger, Metrics: r.Config.Metrics,
-		Room: r.Disk.admitAppend,
+		Room: r.Disk.admitAppend, BlocksFailover: r.blocksFailover,
 	})
 	if err != nil {
 		return nil, fmt.Errorf("open the log: %w", err)
@@ -66,6 +66,11 @@ func (r *Replica) openStorage() (_ *Replica, err error) {
 	}
 	r.Ctx, r.cancel = context.WithCancelCause(context.Background())
 	return r, nil
+}
+
+// blocksFailover reports whether this node leads voters that could elect another leader without it.
+func (r *Replica) blocksFailover() bool {
+	return r.started.Load() && r.IsLeader() && len(r.Voters()) >= 3
 }
 
 func closeOnError(c io.Closer, err *error) {

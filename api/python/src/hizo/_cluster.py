@@ -95,12 +95,17 @@ class Cluster(Endpoint):
             tls.load_verify_locations(self._cacert)
         except OSError as error:
             raise Invalid("INVALID", f"the CA in {self._cacert} can't be read: {error}", "correct HIZO_CACERT") from None
-        timeout = min(timeout, _CONNECT_TIMEOUT)
-        with _proxy.connect(address, self._configured, timeout) as plain:
+        with _proxy.connect(address, self._configured, min(timeout, _CONNECT_TIMEOUT)) as plain:
             plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             secure = TLSSocket(plain, tls)
         try:
-            secure.handshake(timeout, call)
+            secure.handshake(min(timeout, _CONNECT_TIMEOUT * 2**call.slow_handshakes), call)
+        except TimeoutError:
+            secure.close()
+            self._leave(address)
+            call.slow_handshakes += 1  # the node or the link may only be slow, so wait longer next time
+            message = f"{address} did not finish the TLS handshake in time: it is overloaded or hangs, or the link is slow"
+            raise Unavailable("TIMEOUT", message, "try again, or allow more time, and run `hizo status`") from None
         except BaseException:
             secure.close()
             raise
@@ -112,13 +117,14 @@ class Cluster(Endpoint):
         error = from_reason(reason, payload.get("message", f"{address} returned the status {status}"))
         if reason == "UNAUTHENTICATED" and self.login_hint:
             return Denied(reason, error.message, self.login_hint)
+        call.busy = reason in ("RATE_LIMITED", "OVERLOADED")
         if reason == "RATE_LIMITED" and call.path in _LOGINS:
             call.retry_after = int(info.get("metadata", {}).get("retry_after_ms", 0)) / 1000
         if leader := info.get("metadata", {}).get("leader_addr"):
             self._next = leader
             if leader not in self._addrs:
                 self._addrs.append(leader)
-        elif isinstance(error, Unavailable) and reason not in ("RATE_LIMITED", "OVERLOADED"):
+        elif isinstance(error, Unavailable) and not call.busy:
             self._leave(address)
         return error
 

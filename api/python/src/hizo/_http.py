@@ -43,6 +43,8 @@ class Call:
         self.end = self._began + (DEFAULT_TIMEOUT if timeout is None else timeout)
         self.queue_end = self._began + QUEUE_TIMEOUT if timeout is None else self.end
         self.retry_after: float | None = None  # seconds; set if a rate limit makes the last attempt wait
+        self.busy = False  # whether the node has rejected the last attempt only because of its load
+        self.slow_handshakes = 0  # number of TLS handshakes that have timed out
         self._random = os.urandom(10).hex()
 
     def data(self) -> bytes | None:
@@ -127,13 +129,14 @@ class Endpoint(ABC):
     def _send(self, call: Call, stream: bool) -> tuple[_Connection, Any]:
         pause = pauses(1)
         while True:
-            began, end, call.retry_after = time.monotonic(), call.end, None
+            began, end, call.retry_after, call.busy = time.monotonic(), call.end, None, False
             try:
                 return self._attempt(call, stream)
             except Unavailable:
                 wait = next(pause)
                 if call.retry_after is None:
-                    self.close()  # idle connections lead to the same node
+                    if not call.busy:
+                        self.close()  # idle connections lead to the same node
                 elif time.monotonic() + (wait := wait + call.retry_after) < call.queue_end:
                     call.end = end  # the attempt may have excused a part of this time already
                     call.excuse(time.monotonic() - began + wait)
@@ -163,7 +166,7 @@ class Endpoint(ABC):
                     return connection, payload
                 is_json = "json" in response.getheader("Content-Type", "")
                 error = self.error_from(address, response.status, json.loads(response.read()) if is_json else {}, call)
-                if call.retry_after is not None:  # another handshake would add to the node's load
+                if call.busy:  # another handshake would add to the node's load
                     on_failure.pop_all()
                     self._keep(connection)
             except _BROKEN as broken:

@@ -9,7 +9,7 @@ import pytest
 
 import hizo
 from harness import until
-from hizo import _proxy
+from hizo import _cluster, _proxy
 
 
 def test_a_slow_agent_is_not_reported_as_missing(tmp_path_factory, use):
@@ -22,6 +22,22 @@ def test_a_slow_agent_is_not_reported_as_missing(tmp_path_factory, use):
         agent.listen()
         with pytest.raises(hizo.Unavailable, match=r"did not respond in time.*\(TIMEOUT\)"):
             client.available()
+
+
+def test_each_slow_handshake_gets_more_time(job, use, monkeypatch):
+    monkeypatch.setattr(_cluster, "_CONNECT_TIMEOUT", 1)
+    handshake, limits = _cluster.TLSSocket.handshake, []
+
+    def slow(self, timeout, call):
+        limits.append(timeout)
+        if timeout < 4:
+            raise TimeoutError
+        handshake(self, timeout, call)
+
+    monkeypatch.setattr(_cluster.TLSSocket, "handshake", slow)
+    use(job.direct())
+    assert hizo.available()
+    assert limits[:3] == [1, 2, 4]
 
 
 @pytest.fixture
