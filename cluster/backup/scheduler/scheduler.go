@@ -123,10 +123,10 @@ func (s *Scheduler) Create(ctx context.Context, n *cluster.Node) (fsm.Backup, er
 	start := time.Now()
 	made, err := s.create(ctx, n)
 	if err != nil {
-		s.metrics.failed.Inc()
 		if !errors.Is(ctx.Err(), context.Canceled) {
 			s.failure.Store(&Failure{s.cfg.Clock(), err})
 		}
+		s.metrics.failed.Inc()
 		return made, err
 	}
 	s.failure.Store(nil)
