@@ -32,8 +32,10 @@ def read_credential(path: str, pattern: bytes, what: str, next_step: str) -> Sec
     try:
         with open(path, "rb") as file:
             credential = Secret(what, 0, file.read(_MAX_CREDENTIAL).strip())
-    except OSError as error:
+    except (FileNotFoundError, IsADirectoryError, NotADirectoryError, PermissionError) as error:
         raise Denied("UNAUTHENTICATED", f"the token file can't be read: {error}", next_step) from None
+    except OSError as error:  # such as EMFILE or ESTALE, which says nothing about access
+        raise Unavailable("UNREACHABLE", f"the token file can't be read: {error}", "try again") from None
     if not re.fullmatch(pattern, credential.reveal_bytes()):
         raise Denied("UNAUTHENTICATED", f"{path} holds no {what}", next_step)
     return credential

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import http.client
+import io
 import json
 import os
 import random
@@ -22,6 +23,7 @@ QUEUE_TIMEOUT = 600  # seconds that a request may wait for a busy node, unless t
 
 _BROKEN = (OSError, http.client.HTTPException, ValueError)
 _MAX_IDLE = 4
+_MAX_RESPONSE = 64 << 20  # bytes in a response, or in one line of a stream
 _SHORTEST_ATTEMPT = 1  # seconds; otherwise the last attempt would report a timeout instead of the cause
 
 
@@ -161,11 +163,11 @@ class Endpoint(ABC):
                 connection.request(call.method, call.path, call.data(), self.headers(call))
                 response = connection.getresponse()
                 if response.status == 200:
-                    payload = response if stream else json.loads(response.read())
+                    payload = response if stream else _read_json(response)
                     on_failure.pop_all()
                     return connection, payload
                 is_json = "json" in response.getheader("Content-Type", "")
-                error = self.error_from(address, response.status, json.loads(response.read()) if is_json else {}, call)
+                error = self.error_from(address, response.status, _read_json(response) if is_json else {}, call)
                 if call.busy:  # another handshake would add to the node's load
                     on_failure.pop_all()
                     self._keep(connection)
@@ -175,6 +177,15 @@ class Endpoint(ABC):
                     message = f"{address} did not respond in time: it is overloaded, hangs, or waits for other nodes"
                     error = Unavailable("TIMEOUT", message, "try again, or allow more time, and run `hizo status`")
         raise error  # outside of the handler, because the error that it caught may hold a part of the response
+
+
+def _read_json(response: http.client.HTTPResponse) -> Any:
+    """Raises ValueError if the body is malformed or too large."""
+    body = io.BytesIO()  # error reporters would print a variable that holds bytes
+    while body.write(response.read(1 << 16)):
+        if body.tell() > _MAX_RESPONSE:
+            raise ValueError
+    return json.loads(body.getvalue())
 
 
 class _Connection(http.client.HTTPConnection):
@@ -197,7 +208,7 @@ class Stream:
     def lines(self) -> Generator[bytes, None, None]:
         """Yields whole lines until the connection ends or breaks."""
         with contextlib.suppress(*_BROKEN):
-            while (line := self._response.readline()).endswith(b"\n"):
+            while (line := self._response.readline(_MAX_RESPONSE)).endswith(b"\n"):
                 yield line
 
     def interrupt(self) -> None:

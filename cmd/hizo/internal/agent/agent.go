@@ -150,7 +150,8 @@ func (a *Agent) Run(ctx context.Context) (int, error) {
 		cached = !until.IsZero()
 	}
 	a.acks = values.NewAcknowledger(ctx, a.source, said, a.note)
-	if err = a.update(set, until); err != nil && !a.canWaitForFiles(set) {
+	a.updateSocket(set, until)
+	if err = a.update(set); err != nil && !a.canWaitForFiles(set) {
 		return 0, err
 	}
 	a.retryAfter(err)
@@ -158,7 +159,7 @@ func (a *Agent) Run(ctx context.Context) (int, error) {
 		go a.processes.reportVersions(ctx, func(versions map[string]uint32) { a.recordUse("processes", versions) })
 		go a.processes.sendNotes(ctx, a.id)
 	}
-	return a.follow(ctx, set, values.Follow(ctx, a.source, cached, a.note))
+	return a.follow(ctx, set, a.serve(values.Follow(ctx, a.source, cached, a.note)))
 }
 
 // canWaitForFiles reports whether the agent should start although some files were not written. Each
@@ -205,7 +206,7 @@ func (a *Agent) follow(ctx context.Context, set *values.Set, news <-chan *values
 			}
 			set, initial = next, false
 			a.retry.Reset()
-			a.retryAfter(errors.Join(a.updateCache(set), a.update(set, time.Time{})))
+			a.retryAfter(errors.Join(a.updateCache(set), a.update(set)))
 			if a.updates != nil {
 				values.Replace(a.updates, a.cfg.Command.usedValues(set))
 			}
@@ -374,15 +375,33 @@ func (a *Agent) updateCache(set *values.Set) error {
 	return nil
 }
 
-// update delivers new values to the socket and the files. The `until` argument is the expiry time
-// of cached values, or zero for freshly fetched values.
-func (a *Agent) update(set *values.Set, until time.Time) error {
+// serve delivers each set of values to the socket, and then forwards it on the returned channel.
+// It does not use the disk, so a denial reaches the socket even while a file write hangs.
+func (a *Agent) serve(news <-chan *values.Set) <-chan *values.Set {
+	served := make(chan *values.Set, 1)
+	go func() {
+		defer close(served)
+		for set := range news {
+			a.updateSocket(set, time.Time{})
+			values.Replace(served, set)
+		}
+	}()
+	return served
+}
+
+// updateSocket delivers values to the socket. The `until` argument is the expiry time of cached
+// values, or zero for freshly fetched values.
+func (a *Agent) updateSocket(set *values.Set, until time.Time) {
 	if a.socket != nil {
 		if until.IsZero() && set.Offline > 0 {
 			until = time.Now().Add(set.Offline)
 		}
 		a.socket.update(set, until)
 	}
+}
+
+// update delivers new values to the files, and records that the socket serves them.
+func (a *Agent) update(set *values.Set) error {
 	err := a.updateFiles(set)
 	if a.socket != nil {
 		a.recordUse("socket", a.socketValues(set).Versions())

@@ -249,6 +249,33 @@ files:
 	await(t, "the removal", func() bool { _, err := os.Stat(filepath.Join(dir, "pw")); return err != nil })
 }
 
+func TestDenialDoesNotWaitForTheDisk(t *testing.T) {
+	dir, replace, hanging := t.TempDir(), replaceFile, make(chan struct{})
+	t.Cleanup(func() { replaceFile = replace })
+	writes := 0
+	replaceFile = func(path string, fill func(*os.File) error) error {
+		if writes++; writes == 2 {
+			close(hanging)
+			<-t.Context().Done()
+		}
+		return replace(path, fill)
+	}
+	src := newSource(set(1, "one", "a"), nil)
+	run(t, configure(t, dir, variables+fmt.Sprintf(`files: [{path: pw, template: '{{variable "PW"}}'}]
+socket: {path: s, allow: [{user: '%d', variables: ['*']}]}`, os.Getuid())), src)
+	await(t, "the file", holds(filepath.Join(dir, "pw"), "one"))
+	src.put(set(2, "two", "a"))
+	<-hanging
+	src.mu.Lock()
+	src.set, src.err = nil, errDenied
+	src.mu.Unlock()
+	src.changed <- struct{}{}
+	await(t, "the denial", func() bool {
+		code, _ := ask(t, filepath.Join(dir, "s"), "/v1/values/PW")
+		return code == http.StatusForbidden
+	})
+}
+
 // A failed write and a failed reload are retried without another fetch.
 func TestFailedUpdateIsRetried(t *testing.T) {
 	retryAfter(t, time.Millisecond)

@@ -242,3 +242,16 @@ func TestAcknowledger(t *testing.T) {
 		}
 	})
 }
+
+func TestFollowPollsWhileWatchesAreRejected(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		denial := &client.Error{Reason: hizov1.ReasonPermissionDenied}
+		src := &source{changed: make(chan error), respond: func(int) (*values.Set, error) { return nil, denial }}
+		news := values.Follow(t.Context(), src, false, func(string, ...any) {})
+		src.changed <- &client.Error{Reason: hizov1.ReasonOverloaded}
+		synctest.Wait()
+		if len(news) == 0 || (<-news).Denied == nil {
+			t.Error("the denial has not arrived")
+		}
+	})
+}
