@@ -2,6 +2,8 @@ package proxy
 
 import (
 	"bufio"
+	"bytes"
+	"crypto/sha256"
 	"errors"
 	"fmt"
 	"io"
@@ -34,6 +36,7 @@ var (
 
 	errRange = unsafeError("the server does not return the bytes around this range, " +
 		"which the broker must search for the credential: request the whole file")
+	errChanged       = unsafeError("the file has changed at the server: send the request again")
 	errRangeComplete = errors.New("the range is complete")
 )
 
@@ -96,7 +99,8 @@ func widenRange(values []string, margin int64) (widened string, want func(size i
 // Each requested byte range must be fetched with a margin, so that it can be searched for the API
 // key. For a single range, one request for the widened range is usually enough. Otherwise fetch
 // takes the status and headers from the response to the original request, and fetches each range
-// again with a margin.
+// again with a margin. Only the range of a GET request is widened, because with other methods it
+// may say where to write.
 func (x *exchange) fetch() (response, error) {
 	name := ""
 	for _, candidate := range rangeHeaders {
@@ -108,20 +112,21 @@ func (x *exchange) fetch() (response, error) {
 			name = candidate
 		}
 	}
-	if widened, want, ok := widenRange(x.out.Header[name], int64(x.scrub.Margin())); ok {
+	if widened, want, ok := widenRange(x.out.Header[name], int64(x.scrub.Margin())); ok && x.repeatable() {
 		resp, err := x.fetchRange(name, widened)
 		if err != nil {
 			return response{}, err
 		}
-		if !x.isPartial(resp, name) && (resp.StatusCode != http.StatusRequestedRangeNotSatisfiable || !x.repeatable()) {
+		if !x.isPartial(resp, name) && resp.StatusCode != http.StatusRequestedRangeNotSatisfiable {
 			return x.whole(resp), nil
+		}
+		if x.isPartOfRewritten(resp) {
+			return x.refetchWhole(resp)
 		}
 		if got, ok := parseContentRange(resp.Header.Get("Content-Range")); ok && x.covers(resp, got, want(got.size)) {
 			return x.narrow(resp, got, want(got.size)), nil
 		}
-		if resp.Body.Close(); !x.repeatable() {
-			return response{}, errRange
-		}
+		resp.Body.Close()
 	}
 	resp, err := x.roundTrip(x.out)
 	if err != nil {
@@ -130,6 +135,9 @@ func (x *exchange) fetch() (response, error) {
 	if name == "" || !x.isPartial(resp, name) {
 		return x.whole(resp), nil
 	}
+	if x.isPartOfRewritten(resp) && x.repeatable() {
+		return x.refetchWhole(resp)
+	}
 	return response{resp, func(to io.Writer) error {
 		if p, ok := parseContentRange(resp.Header.Get("Content-Range")); ok {
 			resp.Body.Close()
@@ -137,6 +145,28 @@ func (x *exchange) fetch() (response, error) {
 		}
 		return x.copyMultipart(to, name, resp)
 	}}, nil
+}
+
+// isPartOfRewritten reports whether resp is a range of a page whose links the proxy rewrites.
+func (x *exchange) isPartOfRewritten(resp *http.Response) bool {
+	return resp.StatusCode/100 == 2 && x.linkRewriter(&http.Response{StatusCode: http.StatusOK, Header: resp.Header}) != nil
+}
+
+// refetchWhole discards a partial response, and ignores the job's range, as a server may (RFC 9110,
+// section 14.2). The server's offsets would not match those of the rewritten page.
+func (x *exchange) refetchWhole(partial *http.Response) (response, error) {
+	partial.Body.Close()
+	r := x.out.Clone(x.ctx)
+	deleteHeaders(r.Header, rangeHeaders...)
+	resp, err := x.roundTrip(r)
+	if err != nil {
+		return response{}, err
+	}
+	if x.isPartial(resp, "Range") {
+		resp.Body.Close()
+		return response{}, errRange
+	}
+	return x.whole(resp), nil
 }
 
 func (x *exchange) repeatable() bool { return x.out.Method == http.MethodGet && !x.streamed }
@@ -247,7 +277,7 @@ func (x *exchange) refetch(to io.Writer, name string, original *http.Response, w
 	}
 	for _, validator := range []string{"Etag", "Last-Modified", "Content-Encoding"} {
 		if resp.Header.Get(validator) != original.Header.Get(validator) {
-			return unsafeError("the file has changed at the server: send the request again")
+			return errChanged
 		}
 	}
 	return x.copySpan(to, resp, got, want.span)
@@ -284,11 +314,16 @@ func (x *exchange) copyMultipart(to io.Writer, name string, resp *http.Response)
 			return err
 		}
 		if inHeader && text == "" {
-			if _, err := io.CopyN(io.Discard, from, next.length()); err != nil {
+			// Compare the data too, because the server may send neither ETag nor Last-Modified.
+			first, second := sha256.New(), sha256.New()
+			if _, err := io.CopyN(first, from, next.length()); err != nil {
 				return err
 			}
-			if err := x.refetch(to, name, resp, next); err != nil {
+			if err := x.refetch(io.MultiWriter(to, second), name, resp, next); err != nil {
 				return err
+			}
+			if !bytes.Equal(first.Sum(nil), second.Sum(nil)) {
+				return errChanged
 			}
 			inHeader = false
 		}

@@ -12,6 +12,7 @@ import (
 	"net/url"
 	"runtime"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/iotest"
 	"time"
@@ -136,7 +137,6 @@ func TestRangesRevealNoKey(t *testing.T) {
 			overlaps            bool
 		}{
 			{"GET", "Range", fmt.Sprintf("bytes=%d-%[1]d", at), at >= first && at <= last},
-			{"POST", "Range", fmt.Sprintf("bytes=%d-%[1]d", at), at >= first && at <= last},
 			{"GET", "X-Ms-Range", fmt.Sprintf("bytes=%d-%[1]d", at), at >= first && at <= last},
 			{"GET", "Range", fmt.Sprintf("bytes= 0%d - %[1]d", at), at >= first && at <= last},
 			{"GET", "Range", fmt.Sprintf("bytes=0-1,%d-%[1]d", at), at >= first && at <= last},
@@ -387,5 +387,42 @@ func TestUnixSocketRejectsHTTP10(t *testing.T) {
 		got, _ := io.ReadAll(conn)
 		conn.Close()
 		says(t, string(got), want)
+	}
+}
+
+// Azure Storage takes the position of a write from the range (Put Page and Put Range, API version
+// 2025-11-05).
+func TestRangesOfWritesAreUnchanged(t *testing.T) {
+	options := startAPI(t, true, func(w http.ResponseWriter, r *http.Request) {
+		fmt.Fprint(w, r.Header.Get("Range"), r.Header.Get("X-Ms-Range"))
+	})
+	b := startBroker(t, build(t, "http", options, "allow", "* /**"), login("job", canary))
+	for _, method := range []string{"PUT", "PATCH", "POST", "DELETE"} {
+		for _, name := range rangeHeaders {
+			_, body, err := request(t, method, b.url+"/disk", name, "bytes=1000-1001")
+			must(t, err)
+			equal(t, method+" with "+name, string(body), "bytes=1000-1001")
+		}
+	}
+}
+
+func TestRangesComeFromOneVersion(t *testing.T) {
+	var version atomic.Int32
+	options := startAPI(t, true, func(w http.ResponseWriter, r *http.Request) {
+		file := strings.Repeat(fmt.Sprint(version.Add(1)), 4000)
+		if r.URL.Path == "/v1/page" {
+			w.Header().Set("Content-Type", "application/json")
+			file = `["https://` + r.Host + `/v1/a"]`
+		}
+		http.ServeContent(w, r, "", time.Time{}, strings.NewReader(file))
+	})
+	b := startBroker(t, build(t, "http", options, "allow", "* /**", "links", "/page"), login("job", canary))
+	if _, body, err := request(t, "GET", b.url+"/file", "Range", "bytes=0-3,3000-3003"); err == nil {
+		t.Errorf("ranges of a file that has changed: %q", body)
+	}
+	for _, value := range []string{"bytes=5-", "bytes= 5-"} {
+		_, body, err := request(t, "GET", b.url+"/page", "Range", value)
+		must(t, err)
+		equal(t, value+" of a rewritten page", string(body), `["`+b.url+`/a"]`)
 	}
 }
