@@ -28,7 +28,7 @@ func (n *Node) startPeerServers() {
 		return []grpc.ServerOption{
 			grpc.Creds(n.cfg.Transport.Credentials()),
 			grpc.MaxRecvMsgSize(message), grpc.MaxSendMsgSize(replica.MaxPeerMessage),
-			grpc.MaxConcurrentStreams(streams),
+			grpc.MaxConcurrentStreams(streams), grpc.MaxHeaderListSize(8 << 10),
 			grpc.KeepaliveParams(keepalive.ServerParameters{Time: 20 * time.Second, Timeout: 10 * time.Second}),
 			grpc.WaitForHandlers(true),
 			grpc.UnaryInterceptor(withStatus),
@@ -41,7 +41,7 @@ func (n *Node) startPeerServers() {
 	peerpb.RegisterPeersServer(peers, &peerServer{n: n})
 	// These limits bound the memory that a non-member can make this node use.
 	joiners := grpc.NewServer(append(options(4, membership.MaxJoinMessage),
-		grpc.MaxHeaderListSize(8<<10), grpc.StaticStreamWindowSize(64<<10), grpc.StaticConnWindowSize(64<<10))...)
+		grpc.StaticStreamWindowSize(64<<10), grpc.StaticConnWindowSize(64<<10))...)
 	n.joins = membership.NewJoinServer(n.membership, n.ForwardRecord)
 	peerpb.RegisterJoiningServer(joiners, n.joins)
 	n.replica.Background.Go(func() { n.joins.RunSummaryLoop(n.replica.Ctx) })

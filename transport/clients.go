@@ -130,6 +130,7 @@ func (f *forwarders) close() {
 
 func (m *Mux) newForwardServer() *grpc.Server {
 	s := grpc.NewServer(grpc.Creds(m.Credentials()), grpc.MaxConcurrentStreams(maxForwarded),
+		grpc.MaxHeaderListSize(8<<10),
 		grpc.StaticStreamWindowSize(forwardedWindow), grpc.StaticConnWindowSize(sharedWindow),
 		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{
 			MinTime: forwarderPing / 2, PermitWithoutStream: true,

@@ -137,7 +137,7 @@ func (m *Mux) buildAdmission(ctx context.Context, s *Stream, shown *tls.Certific
 	if !member {
 		return []byte{admitted}, nil
 	}
-	if !peer.Raft && !peer.Clients { // rate-limit unapproved and quarantined members, which may be compromised
+	if isUntrusted(peer) {
 		pace, _ := m.untrusted.LoadOrStore(peer.ID, rate.NewLimiter(1, 10))
 		if !pace.(*rate.Limiter).Allow() {
 			return nil, errTooOften

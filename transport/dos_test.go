@@ -195,3 +195,37 @@ func TestNonMembersCauseShortLogLines(t *testing.T) {
 		t.Errorf("the line has %d bytes", size)
 	}
 }
+
+// Above its limit, a member loses its oldest stream of that protocol, and no other stream.
+func TestStreamsOfAMemberAreBounded(t *testing.T) {
+	t.Parallel()
+	for _, c := range []struct {
+		proto   string
+		trusted bool
+		most    int
+	}{{protoPeer, false, 1}, {protoPeer, true, 4}, {protoClients, true, 4}, {protoRaft, true, 32}} {
+		dir := &members{}
+		a, b, other := listen(t, "a", dir), listen(t, "b", dir), listen(t, "other", dir)
+		dir.put(Peer{ID: "a", Addr: a.Addr().String(), Key: a.Key(), Raft: c.trusted, Clients: c.trusted})
+		dial := func(from *Mux, to string) *Stream {
+			s, err := from.dialMember(t.Context(), to, c.proto)
+			if err != nil {
+				t.Fatal(err)
+			}
+			return s
+		}
+		dial(other, "b")
+		dial(b, "other")
+		oldest := dial(a, "b")
+		for range c.most + 2 {
+			dial(a, "b")
+		}
+		if got := count(b, c.proto) - 2; got != c.most {
+			t.Fatalf("%+v: %d streams are open", c, got)
+		}
+		_ = oldest.SetReadDeadline(time.Now().Add(10 * time.Second))
+		if _, err := io.Copy(io.Discard, oldest); isTimeout(err) {
+			t.Errorf("%+v: the oldest stream is still open", c)
+		}
+	}
+}

@@ -88,7 +88,7 @@ type Mux struct {
 	limited        limit.Rejections
 
 	streams    registry
-	warm       [2]spareStreams // a leader uses two streams per follower: for entries and for heartbeats
+	warm       [warmStreams + lateStreams]spareStreams
 	forwarders forwarders
 	rejections *rate.Limiter // rate-limits the log lines that unauthenticated peers can cause
 
@@ -346,6 +346,14 @@ func (m *Mux) deliver(s *Stream, shown *tls.Certificate) error {
 	if err != nil {
 		return err
 	}
+	if s.proto != protoJoin {
+		// Evict only after the seal has signed. Otherwise, dials that fail during a seal outage
+		// would close working streams.
+		for _, old := range m.streams.accept(s, maxStreams(s.peer, s.proto)) {
+			m.limited.Add(from)
+			old.abort()
+		}
+	}
 	_ = s.SetWriteDeadline(time.Now().Add(m.cfg.HandshakeTimeout))
 	if _, err := s.Write(first); err != nil {
 		return err
@@ -353,6 +361,22 @@ func (m *Mux) deliver(s *Stream, shown *tls.Certificate) error {
 	_ = s.SetWriteDeadline(time.Time{})
 	return queue.offer(s)
 }
+
+// maxStreams returns how many incoming streams of one protocol a member can keep open. A member
+// needs one stream for each gRPC protocol, and about ten for Raft. The rest allows for streams that
+// the member has closed without this node noticing.
+func maxStreams(p Peer, proto string) int {
+	switch {
+	case isUntrusted(p):
+		return 1
+	case proto == protoRaft:
+		return 32
+	}
+	return 4
+}
+
+// isUntrusted reports whether a member is unapproved or quarantined, and so may be compromised.
+func isUntrusted(p Peer) bool { return !p.Raft && !p.Clients }
 
 // admit decides whether the remote node may open the requested type of stream. Any node with a key
 // may open a join stream. All other types are restricted to members.

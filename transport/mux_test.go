@@ -12,6 +12,7 @@ import (
 	"crypto/x509"
 	"crypto/x509/pkix"
 	"errors"
+	"fmt"
 	"io"
 	"log/slog"
 	"math/big"
@@ -733,8 +734,8 @@ func TestUnservedProtocolDoesNotBlock(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 	defer cancel()
 	// Nothing accepts the peer streams, so the backlog fills up and further streams are closed.
-	for range acceptBacklog + 5 {
-		if _, err := a.DialPeer(ctx, "b"); err != nil {
+	for i := range acceptBacklog + 5 {
+		if _, err := listen(t, fmt.Sprint("n", i), dir).DialPeer(ctx, "b"); err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -3,6 +3,7 @@ package transport
 import (
 	"errors"
 	"net"
+	"os"
 	"syscall"
 	"time"
 )
@@ -17,7 +18,9 @@ import (
 type pooled struct {
 	net.Conn
 	dial     func() (net.Conn, error)
-	idle     bool // whether the next Write begins a new request
+	keepLate func(*Stream) bool // see Mux.keepLate
+	idle     bool               // whether the next Write begins a new request
+	late     bool               // whether a whole request was sent, and timed out before any byte of its response
 	deadline time.Time
 }
 
@@ -27,8 +30,23 @@ func newPooled(conn net.Conn, dial func() (net.Conn, error)) *pooled {
 }
 
 func (p *pooled) Read(b []byte) (int, error) {
+	n, err := p.Conn.Read(b)
+	p.late = !p.idle && n == 0 && errors.Is(err, os.ErrDeadlineExceeded)
 	p.idle = true
-	return p.Conn.Read(b)
+	return n, err
+}
+
+// Close closes the stream, unless it can be kept as a spare. The raft library calls Close after
+// every timeout, although the stream is intact if the peer is only slow.
+func (p *pooled) Close() error {
+	if s, ok := p.Conn.(*Stream); ok && p.late && p.keepLate(s) {
+		p.Conn = nil // the stream has a new owner
+		return nil
+	}
+	if p.Conn == nil { // InstallSnapshot closes its stream twice
+		return nil
+	}
+	return p.Conn.Close()
 }
 
 // slowestLink is the lowest supported bandwidth to a follower, in bytes per second: 64 kbit/s.

@@ -1,11 +1,15 @@
 package transport
 
 import (
+	"bytes"
 	"io"
 	"net"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/hashicorp/raft"
 )
 
 // echoBytes sends back each byte that it reads, until the stream ends.
@@ -105,4 +109,73 @@ func TestLargeRequestsGetMoreTime(t *testing.T) {
 			t.Errorf("the response after the bytes had arrived: %v", err)
 		}
 	})
+}
+
+// While no new stream can be opened, a member is paused until requests have timed out on all its
+// streams. Afterward every stream works again, and no request gets another request's response.
+func TestPausedMemberKeepsItsStreams(t *testing.T) {
+	t.Parallel()
+	dir := &members{}
+	a, b := listen(t, "a", dir), listen(t, "b", dir)
+	open := func(m *Mux, timeout time.Duration) *raft.NetworkTransport {
+		return raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
+			Stream: m.Raft(), MaxRPCsInFlight: 1, MaxPool: 3, Timeout: timeout,
+		})
+	}
+	impatient, patient, follower := open(a, 20*time.Millisecond), open(a, time.Minute), open(b, time.Minute)
+	defer impatient.Close()
+	defer patient.Close()
+	defer follower.Close()
+	for range warmStreams {
+		a.Warm(t.Context(), []string{"b"})
+	}
+	dir.put(Peer{ID: "b", Addr: "127.0.0.1:1", Key: b.Key()})
+
+	entries := []*raft.Log{{Data: make([]byte, 4<<10)}} // extends the deadline by half a second
+	for _, request := range []func() error{
+		func() error {
+			return impatient.AppendEntries("b", "b", &raft.AppendEntriesRequest{Entries: entries}, nil)
+		},
+		func() error {
+			return impatient.InstallSnapshot("b", "b", &raft.InstallSnapshotRequest{Size: 4 << 10}, nil,
+				bytes.NewReader(entries[0].Data))
+		},
+	} {
+		if request() == nil {
+			t.Fatal("a paused member responded")
+		}
+	}
+	if _, err := a.Raft().Dial("b", time.Minute); err == nil {
+		t.Fatal("a stream was reused before its late response")
+	}
+	for range warmStreams {
+		if rpc := <-follower.Consumer(); rpc.Reader != nil {
+			_, _ = io.Copy(io.Discard, rpc.Reader)
+			rpc.Respond(nil, io.ErrUnexpectedEOF)
+		} else {
+			rpc.Respond(&raft.AppendEntriesResponse{RPCHeader: raft.RPCHeader{ID: []byte("b")}, Term: 1}, nil)
+		}
+	}
+
+	// Hold the new requests until all have arrived, so that each needs its own stream.
+	var wg sync.WaitGroup
+	for term := range uint64(warmStreams) {
+		wg.Go(func() {
+			var resp raft.RequestVoteResponse
+			for deadline := time.Now().Add(10 * time.Second); time.Now().Before(deadline); {
+				if patient.RequestVote("b", "b", &raft.RequestVoteRequest{Term: 7 + term}, &resp) == nil {
+					break
+				}
+			}
+			if resp.Term != 7+term {
+				t.Errorf("the response has term %d, want %d", resp.Term, 7+term)
+			}
+		})
+	}
+	go func() {
+		for _, rpc := range []raft.RPC{<-follower.Consumer(), <-follower.Consumer()} {
+			rpc.Respond(&raft.RequestVoteResponse{Term: rpc.Command.(*raft.RequestVoteRequest).Term}, nil)
+		}
+	}()
+	wg.Wait()
 }

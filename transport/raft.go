@@ -2,9 +2,11 @@ package transport
 
 import (
 	"context"
+	"io"
 	"net"
 	"time"
 
+	"github.com/hashicorp/go-msgpack/v2/codec"
 	"github.com/hashicorp/raft"
 )
 
@@ -25,8 +27,8 @@ var _ raft.StreamLayer = raftLayer{}
 // Raft returns the stream layer for a raft.NetworkTransport. Closing it closes only Raft's streams.
 func (m *Mux) Raft() raft.StreamLayer { return raftLayer{acceptQueue: m.raft, m: m} }
 
-// Dial returns a Raft stream to the node whose ID is given as the address. It uses a stream that
-// Mux.Warm opened in advance, if there is one.
+// Dial returns a Raft stream to the node whose ID is given as the address. It uses a spare stream
+// if there is one (see Mux.Warm and Mux.keepLate).
 func (r raftLayer) Dial(address raft.ServerAddress, timeout time.Duration) (net.Conn, error) {
 	select {
 	case <-r.done:
@@ -51,5 +53,19 @@ func (r raftLayer) Dial(address raft.ServerAddress, timeout time.Duration) (net.
 	if err != nil {
 		return nil, err
 	}
-	return newPooled(conn, again), nil
+	p := newPooled(conn, again)
+	p.keepLate = r.m.keepLate
+	return p, nil
+}
+
+// skipResponse reads exactly one response of a raft.NetworkTransport and discards it. A response
+// is two MessagePack values: an error text and a struct (hashicorp/raft, net_transport.go,
+// decodeResponse).
+func skipResponse(r io.Reader) error {
+	const maxResponse = 64 << 10
+	dec := codec.NewDecoder(io.LimitReader(r, maxResponse), &codec.MsgpackHandle{})
+	if err := dec.Decode(new(string)); err != nil {
+		return err
+	}
+	return dec.Decode(new(struct{}))
 }

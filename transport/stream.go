@@ -4,6 +4,7 @@ import (
 	"crypto/tls"
 	"errors"
 	"net"
+	"slices"
 	"sync"
 	"time"
 
@@ -59,9 +60,10 @@ var errTooManyJoiners = errors.New("too many streams from non-members; try again
 
 // registry tracks all open streams, so that the streams of a removed member can be aborted.
 type registry struct {
-	mu      sync.Mutex
-	streams map[*Stream]struct{}
-	closed  bool
+	mu       sync.Mutex
+	streams  map[*Stream]struct{}
+	accepted []*Stream // the streams that members have opened to this node, oldest first
+	closed   bool
 }
 
 // add registers a stream. It returns net.ErrClosed if the registry is closed.
@@ -78,10 +80,26 @@ func (r *registry) add(s *Stream) error {
 	return nil
 }
 
+// accept counts a registered, incoming stream against its member's limit for that protocol. It
+// returns the member's oldest streams above the limit, which the caller must abort.
+func (r *registry) accept(s *Stream, most int) []*Stream {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if _, open := r.streams[s]; !open {
+		return nil
+	}
+	r.accepted = append(r.accepted, s)
+	same := slices.DeleteFunc(slices.Clone(r.accepted), func(other *Stream) bool {
+		return other.peer.ID != s.peer.ID || other.proto != s.proto
+	})
+	return same[:max(0, len(same)-most)]
+}
+
 func (r *registry) remove(s *Stream) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	delete(r.streams, s)
+	r.accepted = slices.DeleteFunc(r.accepted, func(other *Stream) bool { return other == s })
 }
 
 // abort aborts the streams for which the match function returns true, and returns their number.

@@ -3,7 +3,17 @@ package transport
 import (
 	"context"
 	"sync"
+	"sync/atomic"
 	"time"
+)
+
+// Numbers of spare Raft streams per member. Mux.warm holds the warmStreams first.
+const (
+	// warmStreams are opened in advance. A leader uses two: for entries and for heartbeats.
+	warmStreams = 2
+	// lateStreams are kept after a request timed out. A paused member causes a timeout on the two
+	// streams in use, and then on the warmStreams.
+	lateStreams = 2 + warmStreams
 )
 
 // spareStreams keeps one idle Raft stream open to each other member, to speed up elections.
@@ -18,7 +28,8 @@ type spareStreams struct {
 
 type spare struct {
 	s    *Stream
-	read chan error // result of the background read; anything but a timeout means that the stream broke
+	read chan error  // result of the background read; anything but a timeout means that the stream broke
+	late atomic.Bool // whether the response to a request that timed out is still outstanding
 }
 
 func (w *spareStreams) init() { w.spares = make(map[string]*spare) }
@@ -50,14 +61,14 @@ func (m *Mux) Warm(ctx context.Context, ids []string) {
 
 func (m *Mux) warmMember(ctx context.Context, id string) {
 	self, _ := m.cfg.Directory.Peer(m.cfg.ID)
-	for i := range m.warm {
+	for i := range warmStreams {
 		if !self.Raft || m.warm[i].has(id) {
 			continue
 		}
 		if s, err := m.dialMember(ctx, id, protoRaft); err != nil {
 			m.log.Debug("no stream in reserve", "peer", id, "error", err)
-		} else {
-			m.warm[i].put(id, s)
+		} else if !m.warm[i].put(id, s, false) {
+			s.abort()
 		}
 		return
 	}
@@ -66,10 +77,27 @@ func (m *Mux) warmMember(ctx context.Context, id string) {
 	}
 }
 
+// keepLate makes a spare of a Raft stream whose request has timed out, and reports whether there
+// was room for it. The stream becomes usable when the late response has arrived. Closing the stream
+// instead would disconnect a slow member for as long as the HSMs are down.
+func (m *Mux) keepLate(s *Stream) bool {
+	_ = s.SetDeadline(time.Time{})
+	for i := range lateStreams {
+		if m.warm[warmStreams+i].put(s.peer.ID, s, true) {
+			return true
+		}
+	}
+	return false
+}
+
 func (w *spareStreams) has(id string) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	sp := w.spares[id]
+	return w.spares[id].isOpen()
+}
+
+// isOpen reports whether sp is non-nil and not broken. The caller must hold spareStreams.mu.
+func (sp *spare) isOpen() bool {
 	if sp == nil {
 		return false
 	}
@@ -94,19 +122,19 @@ func (w *spareStreams) others(want map[string]bool) []string {
 	return ids
 }
 
-func (w *spareStreams) put(id string, s *Stream) {
+// put stores s as the spare stream to the given member. It returns false if w is closed or already
+// has an open stream to that member. If late is true, one response on s is outstanding.
+func (w *spareStreams) put(id string, s *Stream, late bool) bool {
 	sp := &spare{s: s, read: make(chan error, 1)}
+	sp.late.Store(late)
 	w.mu.Lock()
 	old := w.spares[id]
-	closed := w.closed
-	if !closed {
-		w.spares[id] = sp
+	if w.closed || old.isOpen() {
+		w.mu.Unlock()
+		return false
 	}
+	w.spares[id] = sp
 	w.mu.Unlock()
-	if closed {
-		s.abort()
-		return
-	}
 	if old != nil {
 		old.s.abort()
 	}
@@ -114,24 +142,34 @@ func (w *spareStreams) put(id string, s *Stream) {
 	// stream, so the read returns only if the stream breaks or spareStreams.take interrupts the
 	// read.
 	go func() {
+		if late {
+			if err := skipResponse(s); err != nil {
+				s.abort()
+				sp.read <- err
+				return
+			}
+			sp.late.Store(false)
+		}
 		n, err := s.Read(make([]byte, 1))
 		if n > 0 {
 			err = ErrProtocol
 		}
 		sp.read <- err
 	}()
+	return true
 }
 
 // take removes and returns the spare stream to the given member. It returns nil if there is no such
-// stream, or if the stream is broken.
+// stream, or if the stream is broken or still waits for a late response.
 func (w *spareStreams) take(id string) *Stream {
 	w.mu.Lock()
 	sp := w.spares[id]
-	delete(w.spares, id)
-	w.mu.Unlock()
-	if sp == nil {
+	if sp == nil || sp.late.Load() {
+		w.mu.Unlock()
 		return nil
 	}
+	delete(w.spares, id)
+	w.mu.Unlock()
 	_ = sp.s.SetReadDeadline(time.Unix(1, 0))
 	if err := <-sp.read; !isTimeout(err) {
 		sp.s.abort()

@@ -63,3 +63,12 @@ func TestBusyIsNotDead(t *testing.T) {
 		}
 	})
 }
+
+func TestCloseDuringHungReconnect(t *testing.T) {
+	s := &Seal{cfg: Config{Timeout: time.Millisecond}}
+	s.mu.Lock() // as Seal.connection does while it connects and logs in
+	defer s.mu.Unlock()
+	if err := s.Close(); !errors.Is(err, seal.ErrDevice) {
+		t.Errorf("got error %v, want %v", err, seal.ErrDevice)
+	}
+}

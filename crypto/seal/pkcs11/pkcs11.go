@@ -465,6 +465,21 @@ func (s *Seal) Healthy(ctx context.Context) error {
 // Close closes all sessions, which also logs out of the token. It waits for running operations, and
 // returns seal.ErrDevice if they take longer than Config.Timeout.
 func (s *Seal) Close() error {
+	closed := make(chan struct{})
+	go func() {
+		defer close(closed)
+		s.close()
+	}()
+	select {
+	case <-closed:
+		return nil
+	case <-time.After(s.cfg.Timeout):
+		return fmt.Errorf("close seal: %w", seal.ErrDevice)
+	}
+}
+
+// close blocks for as long as the token hangs, also in a reconnect, which holds s.mu.
+func (s *Seal) close() {
 	s.mu.Lock()
 	conn, closing := s.conn, s.closing
 	s.conn, s.closing, s.fatal, s.pin = nil, nil, fmt.Errorf("%w", seal.ErrClosed), ""
@@ -472,16 +487,8 @@ func (s *Seal) Close() error {
 	if conn != nil {
 		closing = conn.close()
 	}
-	if closing == nil {
-		return nil
-	}
-	timer := time.NewTimer(s.cfg.Timeout)
-	defer timer.Stop()
-	select {
-	case <-closing:
-		return nil
-	case <-timer.C:
-		return fmt.Errorf("close seal: %w", seal.ErrDevice)
+	if closing != nil {
+		<-closing
 	}
 }
 

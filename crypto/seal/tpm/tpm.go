@@ -181,8 +181,20 @@ func lock(cfg Config) (*Seal, error) {
 }
 
 // Close implements seal.Seal. It waits for the TPM's current operation, and returns any error from
-// closing the lock file. Further calls do nothing and return nil.
+// closing the lock file. After Config.Timeout it returns seal.ErrDevice, and the seal closes when
+// the operation ends. Closing a closed seal does nothing and returns nil.
 func (s *Seal) Close() error {
+	closed := make(chan error, 1)
+	go func() { closed <- s.close() }()
+	select {
+	case err := <-closed:
+		return err
+	case <-time.After(s.cfg.Timeout):
+		return fmt.Errorf("close seal: %w", seal.ErrDevice)
+	}
+}
+
+func (s *Seal) close() error {
 	s.turn <- struct{}{}
 	defer s.turn.leave()
 	if s.lock == nil {
