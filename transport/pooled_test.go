@@ -111,18 +111,30 @@ func TestLargeRequestsGetMoreTime(t *testing.T) {
 	})
 }
 
+// impatientLayer dials streams on which writes succeed and reads time out at once.
+type impatientLayer struct{ raft.StreamLayer }
+
+func (l impatientLayer) Dial(to raft.ServerAddress, timeout time.Duration) (net.Conn, error) {
+	conn, err := l.StreamLayer.Dial(to, timeout)
+	return impatientConn{conn}, err
+}
+
+type impatientConn struct{ net.Conn }
+
+func (c impatientConn) SetDeadline(time.Time) error { return c.SetReadDeadline(time.Unix(1, 0)) }
+
 // While no new stream can be opened, a member is paused until requests have timed out on all its
 // streams. Afterward every stream works again, and no request gets another request's response.
 func TestPausedMemberKeepsItsStreams(t *testing.T) {
 	t.Parallel()
 	dir := &members{}
 	a, b := listen(t, "a", dir), listen(t, "b", dir)
-	open := func(m *Mux, timeout time.Duration) *raft.NetworkTransport {
+	open := func(layer raft.StreamLayer) *raft.NetworkTransport {
 		return raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
-			Stream: m.Raft(), MaxRPCsInFlight: 1, MaxPool: 3, Timeout: timeout,
+			Stream: layer, MaxRPCsInFlight: 1, MaxPool: 3, Timeout: time.Minute,
 		})
 	}
-	impatient, patient, follower := open(a, 20*time.Millisecond), open(a, time.Minute), open(b, time.Minute)
+	impatient, patient, follower := open(impatientLayer{a.Raft()}), open(a.Raft()), open(b.Raft())
 	defer impatient.Close()
 	defer patient.Close()
 	defer follower.Close()
@@ -131,14 +143,13 @@ func TestPausedMemberKeepsItsStreams(t *testing.T) {
 	}
 	dir.put(Peer{ID: "b", Addr: "127.0.0.1:1", Key: b.Key()})
 
-	entries := []*raft.Log{{Data: make([]byte, 4<<10)}} // extends the deadline by half a second
 	for _, request := range []func() error{
 		func() error {
-			return impatient.AppendEntries("b", "b", &raft.AppendEntriesRequest{Entries: entries}, nil)
+			return impatient.AppendEntries("b", "b", &raft.AppendEntriesRequest{}, nil)
 		},
 		func() error {
-			return impatient.InstallSnapshot("b", "b", &raft.InstallSnapshotRequest{Size: 4 << 10}, nil,
-				bytes.NewReader(entries[0].Data))
+			return impatient.InstallSnapshot("b", "b", &raft.InstallSnapshotRequest{Size: 4}, nil,
+				bytes.NewReader([]byte("data")))
 		},
 	} {
 		if request() == nil {
