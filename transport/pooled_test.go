@@ -1,11 +1,15 @@
 package transport
 
 import (
+	"bytes"
 	"io"
 	"net"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/hashicorp/raft"
 )
 
 // echoBytes sends back each byte that it reads, until the stream ends.
@@ -105,4 +109,84 @@ func TestLargeRequestsGetMoreTime(t *testing.T) {
 			t.Errorf("the response after the bytes had arrived: %v", err)
 		}
 	})
+}
+
+// impatientLayer dials streams on which writes succeed and reads time out at once.
+type impatientLayer struct{ raft.StreamLayer }
+
+func (l impatientLayer) Dial(to raft.ServerAddress, timeout time.Duration) (net.Conn, error) {
+	conn, err := l.StreamLayer.Dial(to, timeout)
+	return impatientConn{conn}, err
+}
+
+type impatientConn struct{ net.Conn }
+
+func (c impatientConn) SetDeadline(time.Time) error { return c.SetReadDeadline(time.Unix(1, 0)) }
+
+// While no new stream can be opened, a member is paused until requests have timed out on all its
+// streams. Afterward every stream works again, and no request gets another request's response.
+func TestPausedMemberKeepsItsStreams(t *testing.T) {
+	t.Parallel()
+	dir := &members{}
+	a, b := listen(t, "a", dir), listen(t, "b", dir)
+	open := func(layer raft.StreamLayer) *raft.NetworkTransport {
+		return raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
+			Stream: layer, MaxRPCsInFlight: 1, MaxPool: 3, Timeout: time.Minute,
+		})
+	}
+	impatient, patient, follower := open(impatientLayer{a.Raft()}), open(a.Raft()), open(b.Raft())
+	defer impatient.Close()
+	defer patient.Close()
+	defer follower.Close()
+	for range warmStreams {
+		a.Warm(t.Context(), []string{"b"})
+	}
+	dir.put(Peer{ID: "b", Addr: "127.0.0.1:1", Key: b.Key()})
+
+	for _, request := range []func() error{
+		func() error {
+			return impatient.AppendEntries("b", "b", &raft.AppendEntriesRequest{}, nil)
+		},
+		func() error {
+			return impatient.InstallSnapshot("b", "b", &raft.InstallSnapshotRequest{Size: 4}, nil,
+				bytes.NewReader([]byte("data")))
+		},
+	} {
+		if request() == nil {
+			t.Fatal("a paused member responded")
+		}
+	}
+	if _, err := a.Raft().Dial("b", time.Minute); err == nil {
+		t.Fatal("a stream was reused before its late response")
+	}
+	for range warmStreams {
+		if rpc := <-follower.Consumer(); rpc.Reader != nil {
+			_, _ = io.Copy(io.Discard, rpc.Reader)
+			rpc.Respond(nil, io.ErrUnexpectedEOF)
+		} else {
+			rpc.Respond(&raft.AppendEntriesResponse{RPCHeader: raft.RPCHeader{ID: []byte("b")}, Term: 1}, nil)
+		}
+	}
+
+	// Hold the new requests until all have arrived, so that each needs its own stream.
+	var wg sync.WaitGroup
+	for term := range uint64(warmStreams) {
+		wg.Go(func() {
+			var resp raft.RequestVoteResponse
+			for deadline := time.Now().Add(10 * time.Second); time.Now().Before(deadline); {
+				if patient.RequestVote("b", "b", &raft.RequestVoteRequest{Term: 7 + term}, &resp) == nil {
+					break
+				}
+			}
+			if resp.Term != 7+term {
+				t.Errorf("the response has term %d, want %d", resp.Term, 7+term)
+			}
+		})
+	}
+	go func() {
+		for _, rpc := range []raft.RPC{<-follower.Consumer(), <-follower.Consumer()} {
+			rpc.Respond(&raft.RequestVoteResponse{Term: rpc.Command.(*raft.RequestVoteRequest).Term}, nil)
+		}
+	}()
+	wg.Wait()
 }
