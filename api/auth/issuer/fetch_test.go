@@ -322,3 +322,22 @@ func TestTokenOfALateKubelet(t *testing.T) {
 		t.Errorf("after 25 hours: %v", err)
 	}
 }
+
+// A token's times are compared with the time after the wait for the keys.
+func TestTimePassesDuringAFetch(t *testing.T) {
+	for claim, want := range map[string]string{"exp": string(issuer.Expired), "nbf": "believed"} {
+		ci := issuertest.New(t)
+		p := fetching(t, ci, nil)
+		ci.SetHandler(func(w http.ResponseWriter, r *http.Request) {
+			if r.URL.Path == "/keys" {
+				p.clock.add(55 * time.Second)
+			}
+			ci.Serve(w, r)
+		})
+		now := time.Now()
+		at := map[string]int64{"exp": now.Unix() + 10, "nbf": now.Unix() + 50}[claim]
+		if _, err := verify(t, p.Issuer, ci.GitHub(audience, map[string]any{claim: at}), now); why(err) != want {
+			t.Errorf("%s: %s, want %s", claim, why(err), want)
+		}
+	}
+}

@@ -27,7 +27,7 @@ type Account struct {
 
 // verify verifies an ID token (OpenID Connect Core 1.0, section 3.1.3.7). The nonce argument is
 // empty in the OAuth device flow.
-func (p *Provider) verify(ctx context.Context, text, clientID, nonce string, now time.Time) (*Account, error) {
+func (p *Provider) verify(ctx context.Context, text, clientID, nonce string, now func() time.Time) (*Account, error) {
 	t, err := parse(text, maxIDToken, parseIDClaims)
 	if err != nil {
 		return nil, err
@@ -55,7 +55,7 @@ func (p *Provider) verify(ctx context.Context, text, clientID, nonce string, now
 	case s.iat.IsZero() || len(s.subject) > maxSubject:
 		return nil, reject(Malformed)
 	}
-	if err := p.verifier.checkTimes(s, now); err != nil {
+	if err := p.verifier.checkTimes(s, now()); err != nil {
 		return nil, err
 	}
 	var claims map[string]any

@@ -171,8 +171,9 @@ func (f CodeFlow) grant(code string) url.Values {
 }
 
 // Redeem exchanges an authorization code for an ID token, and returns the account that the token
-// describes. The now argument is the cluster's current time.
-func (p *Provider) Redeem(ctx context.Context, f CodeFlow, code string, now time.Time) (*Account, error) {
+// describes. The start argument is the cluster's time at the start of the call.
+func (p *Provider) Redeem(ctx context.Context, f CodeFlow, code string, start time.Time) (*Account, error) {
+	now := p.verifier.clockFrom(start)
 	token, err := p.requestToken(ctx, p.browser, f.grant(code))
 	if err != nil {
 		return nil, err
@@ -262,7 +263,8 @@ func (p *Provider) requestDeviceCode(ctx context.Context, e endpoints, verifier 
 // PollDevice asks the provider whether the user has approved the login (RFC 8628, section 3.4). On
 // approval, it returns the account in the user's ID token. If the error's reason is Pending,
 // SlowDown or Unavailable, the caller should poll again later.
-func (p *Provider) PollDevice(ctx context.Context, f DeviceFlow, now time.Time) (*Account, error) {
+func (p *Provider) PollDevice(ctx context.Context, f DeviceFlow, start time.Time) (*Account, error) {
+	now := p.verifier.clockFrom(start)
 	token, err := p.requestToken(ctx, p.device, f.grant())
 	if err != nil {
 		return nil, err

@@ -131,8 +131,9 @@ func (t *Token) Unverified() Claims { return t.claims }
 func (t *Token) Subject() string { return t.registeredClaims.subject }
 
 // Verify checks a token's signature and claims. If the token is invalid, the error is a *Rejection.
-// The now argument is the cluster's current time.
-func (i *Issuer) Verify(ctx context.Context, t *Token, now time.Time) (*Assertion, error) {
+// The start argument is the cluster's time at the start of the call.
+func (i *Issuer) Verify(ctx context.Context, t *Token, start time.Time) (*Assertion, error) {
+	now := i.clockFrom(start)
 	from, iss := t.From()
 	if i.conf.Kind == OIDC {
 		from = iss
@@ -145,11 +146,11 @@ func (i *Issuer) Verify(ctx context.Context, t *Token, now time.Time) (*Assertio
 	}
 	if err := i.verifySignature(ctx, t); err != nil {
 		if why, _ := Reason(err); why == UnknownKey {
-			i.unknownKey.Store(now.Unix())
+			i.unknownKey.Store(now().Unix())
 		}
 		return nil, err
 	}
-	if err := i.checkTimes(&t.registeredClaims, now); err != nil {
+	if err := i.checkTimes(&t.registeredClaims, now()); err != nil {
 		return nil, err
 	}
 	// Reject the token if it has no audience, or any audience that is not configured. Otherwise
@@ -170,6 +171,17 @@ func (i *Issuer) Verify(ctx context.Context, t *Token, now time.Time) (*Assertio
 		Claims: claims, Expires: t.registeredClaims.expires.Add(Leeway),
 		Issued: i.earliestIssueTime(&t.registeredClaims), ID: i.id(t),
 	}, nil
+}
+
+// clockFrom returns a clock that starts at the given cluster time, and advances while the caller
+// waits for the issuer's server. That wait can be longer than Leeway.
+func (i *Issuer) clockFrom(start time.Time) func() time.Time {
+	r, ok := i.keys.(*remote)
+	if !ok {
+		return func() time.Time { return start }
+	}
+	began := r.fetcher.clock()
+	return func() time.Time { return start.Add(r.fetcher.clock().Sub(began)) }
 }
 
 func (i *Issuer) verifySignature(ctx context.Context, t *Token) error {

@@ -381,3 +381,35 @@ func TestUnauthenticatedRequestsAreBounded(t *testing.T) {
 		}
 	}
 }
+
+// An ID token's times are compared with the time after the wait for the provider.
+func TestTimePassesDuringALogin(t *testing.T) {
+	for _, device := range []bool{false, true} {
+		for lifetime, want := range map[int64]issuer.Why{3600: "", 10: issuer.Expired} {
+			w := newFixture(t)
+			start := time.UnixMilli(w.Now)
+			w.idp.SetHandler(func(out http.ResponseWriter, r *http.Request) {
+				switch r.URL.Path {
+				case "/keys":
+					w.Now += 55_000
+					w.idp.Serve(out, r)
+				case "/token":
+					fmt.Fprintf(out, `{"id_token": %q}`, w.idp.Sign(claims{
+						"iss": w.idp.URL, "aud": issuertest.ClientID, "sub": "u1", "iat": w.Now / 1000,
+						"exp": start.Unix() + lifetime,
+					}))
+				default:
+					fmt.Fprintf(out, `{"issuer": "%[1]s", "jwks_uri": "%[1]s/keys",
+						"authorization_endpoint": "%[1]s/auth", "token_endpoint": "%[1]s/token"}`, w.idp.URL)
+				}
+			})
+			var err error
+			if device {
+				_, err = w.Provider.PollDevice(t.Context(), issuer.DeviceFlow{Code: "code"}, start)
+			} else {
+				_, err = w.Provider.Redeem(t.Context(), issuer.CodeFlow{}, "code", start)
+			}
+			w.want(err, want)
+		}
+	}
+}
