@@ -57,9 +57,13 @@ func queryNode(ctx context.Context, all *client.Client, cfg client.Config, addr 
 	}
 	defer one.Close()
 	n.Status, n.Err = one.Cluster().Status(ctx, &hizov1.StatusRequest{})
-	if client.IsReason(n.Err, hizov1.ReasonUnauthenticated) || client.IsReason(n.Err, hizov1.ReasonPermissionDenied) {
-		// The token has expired or is not allowed to read the full status. Retry without a token to
-		// get the status fields that are public.
+	cause := n.Err
+	slow := client.IsOutage(cause) && !client.IsReason(cause, client.ReasonUnreachable) && ctx.Err() == nil
+	if slow || client.IsReason(cause, hizov1.ReasonUnauthenticated) ||
+		client.IsReason(cause, hizov1.ReasonPermissionDenied) {
+		// The token has expired or is not allowed to read the full status, or the leader could not
+		// commit the call's audit record in time. Retry without a token to get the status fields
+		// that are public, which need no audit record.
 		cfg.Token, cfg.Addrs = nil, []string{addr}
 		public, err := client.New(cfg)
 		if err != nil {
@@ -68,6 +72,10 @@ func queryNode(ctx context.Context, all *client.Client, cfg client.Config, addr 
 		}
 		defer public.Close()
 		n.Status, n.Err = public.Cluster().Status(ctx, &hizov1.StatusRequest{})
+		if slow && n.Err == nil {
+			n.Status.Warnings = append(n.Status.Warnings,
+				n.Status.GetNodeId()+" is up, but did not return its full status: "+cause.Error())
+		}
 	}
 	return n
 }

@@ -9,9 +9,11 @@ import (
 	"time"
 
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
 
 	"github.com/hizo/hizo/api"
 	"github.com/hizo/hizo/api/apitest"
+	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/cluster/clustertest"
 )
 
@@ -44,5 +46,40 @@ func TestTimeoutAppliesToEachNode(t *testing.T) {
 	}
 	if left := time.Until(*seen.last.Load()); left < 24*time.Hour {
 		t.Errorf("the node got %v", left)
+	}
+}
+
+// slowAudit is a tracer that, once it is on, delays each call with a token until its deadline.
+type slowAudit struct{ on atomic.Bool }
+
+func (s *slowAudit) Begin(ctx context.Context, _, _ string) (context.Context, func(codes.Code)) {
+	if s.on.Load() && len(metadata.ValueFromIncomingContext(ctx, hizov1.MetaAuthorization)) > 0 {
+		<-ctx.Done()
+	}
+	return ctx, func(codes.Code) {}
+}
+
+func TestSlowLeaderIsNotUnreachable(t *testing.T) {
+	t.Parallel()
+	var slow slowAudit
+	c := apitest.Start(t, apitest.Options{
+		Options: clustertest.Options{Nodes: 1}, Configure: func(c *api.Config) { c.Tracer = &slow },
+	})
+	dir := t.TempDir()
+	s := &Session{Flags: &Globals{
+		Addrs: c.Addrs(), CACert: filepath.Join(dir, "ca"), TokenFile: filepath.Join(dir, "token"),
+	}}
+	for path, content := range map[string][]byte{s.Flags.CACert: c.CA, s.Flags.TokenFile: []byte(c.Engineer.Token)} {
+		if err := os.WriteFile(path, content, 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	slow.on.Store(true)
+	nodes, err := s.QueryNodes(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	if st := nodes[0].Status; st.GetRole() != "leader" || st.GetTerm() != 0 || len(st.GetWarnings()) != 1 {
+		t.Errorf("status %v, error %v", st, nodes[0].Err)
 	}
 }
