@@ -106,6 +106,16 @@ func TestWorkloadLogins(t *testing.T) {
 		anonymous.want(fmt.Sprintf(login, mount, role, ci.GitHub("another audience", nil)), 400)
 		anonymous.want(fmt.Sprintf(login, mount, `"ml/other"`, ci.GitHub(audience, nil)), 400)
 	}
+
+	down := issuertest.New(t)
+	down.SetHandler(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusBadGateway) })
+	must(c.Engineer.Issuers().PutIssuer(ctx, &hizov1.PutIssuerRequest{
+		Issuer: &hizov1.Issuer{Name: "down", Url: down.URL},
+	}))
+	for _, mount := range []string{"jwt", "kubernetes"} {
+		anonymous.want(fmt.Sprintf(`PUT auth/%s/login {"jwt":%q}`, mount, down.GitHub(audience, nil)), 503,
+			"was not checked")
+	}
 }
 
 func TestCertificateLoginAndATokenInTheBody(t *testing.T) {

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 
@@ -18,14 +19,21 @@ import (
 // status serves the status of this node. It ignores the client's token, so that an expired token
 // does not fail the request.
 func (h *handler) status(ctx context.Context, w http.ResponseWriter, r wire.Request) error {
-	node, err := h.cluster.Status(metadata.AppendToOutgoingContext(ctx, hizov1.MetaAuthorization, ""),
-		&hizov1.StatusRequest{})
+	ctx = metadata.AppendToOutgoingContext(ctx, hizov1.MetaAuthorization, "")
+	ready := true
+	if r.Path == "sys/health" { // check this first, because Status may block on a stalled node
+		var err error
+		if ready, err = h.isReady(ctx); err != nil {
+			return err
+		}
+	}
+	node, err := h.cluster.Status(ctx, &hizov1.StatusRequest{})
 	if err != nil {
 		return err
 	}
 	s := wire.Status{
 		Initialized: node.GetInitialized(), Sealed: node.GetSealed() || node.GetSealFlag(),
-		Standby:     node.GetRole() != "leader",
+		Standby: node.GetRole() != "leader", Unready: !ready,
 		ClusterName: node.GetClusterName(), ClusterID: node.GetClusterId(),
 		SharesNeeded: node.GetUnsealNeed(), SharesGiven: node.GetUnsealHave(),
 	}
@@ -37,6 +45,21 @@ func (h *handler) status(ctx context.Context, w http.ResponseWriter, r wire.Requ
 	}
 	wire.WriteStatus(w, r, s)
 	return nil
+}
+
+// isReady reports whether the gRPC health service considers this node ready. It returns an error if
+// the node is stalled.
+func (h *handler) isReady(ctx context.Context) (bool, error) {
+	const serving = grpc_health_v1.HealthCheckResponse_SERVING
+	out, err := h.health.Check(ctx, &grpc_health_v1.HealthCheckRequest{Service: hizov1.HealthReady})
+	if err != nil || out.GetStatus() == serving {
+		return err == nil, err
+	}
+	out, err = h.health.Check(ctx, &grpc_health_v1.HealthCheckRequest{Service: hizov1.HealthLive})
+	if err == nil && out.GetStatus() != serving {
+		err = wire.Errorf(http.StatusServiceUnavailable, "this node has stopped making progress: restart it")
+	}
+	return false, err
 }
 
 // mountLookup looks up which mount holds a path. It never returns 404, because clients

@@ -13,6 +13,7 @@ import (
 	"strings"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/health/grpc_health_v1"
 
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/vaultapi/kv"
@@ -40,7 +41,7 @@ func (o Options) New(conn grpc.ClientConnInterface) http.Handler {
 		jwtMounts: append([]string{"jwt", "kubernetes"}, o.JWTMounts...), redirect: o.Redirect,
 		auth: hizov1.NewAuthServiceClient(conn), kv: kv.Handler{Secrets: hizov1.NewSecretServiceClient(conn)},
 		vaults: hizov1.NewVaultServiceClient(conn), cluster: hizov1.NewClusterServiceClient(conn),
-		policies: hizov1.NewPolicyServiceClient(conn),
+		policies: hizov1.NewPolicyServiceClient(conn), health: grpc_health_v1.NewHealthClient(conn),
 	}
 }
 
@@ -52,6 +53,7 @@ type handler struct {
 	vaults    hizov1.VaultServiceClient
 	cluster   hizov1.ClusterServiceClient
 	policies  hizov1.PolicyServiceClient
+	health    grpc_health_v1.HealthClient
 }
 
 func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {

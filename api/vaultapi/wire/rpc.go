@@ -67,7 +67,8 @@ func ErrorOf(err error) *Error {
 	case reason == hizov1.ReasonUnknownOutcome:
 		e.Status, e.Message = http.StatusServiceUnavailable, "the leader has changed: try again"
 	case code == codes.Unavailable, code == codes.Canceled, code == codes.DeadlineExceeded,
-		reason == hizov1.ReasonNotInitialized:
+		reason == hizov1.ReasonNotInitialized, reason == hizov1.ReasonTarget, reason == hizov1.ReasonLevel,
+		reason == hizov1.ReasonKeyExhausted:
 		e.Status = http.StatusServiceUnavailable
 	case code == codes.Internal, code == codes.Unknown:
 		e.Status = http.StatusInternalServerError

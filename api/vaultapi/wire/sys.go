@@ -17,6 +17,7 @@ const (
 // Status is the state of one node.
 type Status struct {
 	Initialized, Sealed, Standby bool
+	Unready                      bool // the node cannot serve requests, for example without a leader
 	ClusterName, ClusterID       string
 	Leader                       string // URL of the leader's client port; empty if unknown
 	SharesNeeded, SharesGiven    uint32
@@ -78,7 +79,8 @@ func (s Status) healthCode(r Request) (int, error) {
 	switch {
 	case !s.Initialized:
 		key, code = "uninitcode", http.StatusNotImplemented
-	case s.Sealed:
+	// Clients override sealedcode if they want a response from a node that is up but cannot serve.
+	case s.Sealed, s.Unready:
 		key, code = "sealedcode", http.StatusServiceUnavailable
 	case s.Standby && !standbyOK:
 		key, code = "standbycode", http.StatusTooManyRequests
