@@ -297,6 +297,9 @@ func (p *postgres) config(fields map[string]secret.Bytes, params map[string]stri
 	c.Host, c.Port, c.TLSConfig, c.Fallbacks = p.host, p.port, p.tls.Clone(), nil
 	route := outbound.OtherTLS.IfTLS(p.tls).For(net.JoinHostPort(p.host, fmt.Sprint(p.port)))
 	c.LookupFunc = outbound.KeepName
+	if route == outbound.Direct {
+		c.LookupFunc = pgLookup
+	}
 	c.DialFunc = func(ctx context.Context, _, address string) (net.Conn, error) {
 		return outbound.Dial(ctx, route, address)
 	}
@@ -321,6 +324,17 @@ func (p *postgres) config(fields map[string]secret.Bytes, params map[string]stri
 		c.TLSConfig.Certificates = []tls.Certificate{pair}
 	}
 	return c, nil
+}
+
+// pgLookup returns the hosts that the driver tries in order, for example after a server has
+// reported that it is starting up. If the name has several addresses, the name itself comes first:
+// outbound.Dial skips an address that does not respond, whereas the driver would wait for it.
+func pgLookup(ctx context.Context, host string) ([]string, error) {
+	all, err := outbound.LookupHost(ctx, host)
+	if len(all) > 1 {
+		all = slices.Insert(all, 0, host)
+	}
+	return all, err
 }
 
 // pgConnect logs in to the server. It returns a pgError instead of the driver's error, which

@@ -16,6 +16,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgproto3"
+	"golang.org/x/net/dns/dnsmessage"
 
 	"github.com/hizo/hizo/cluster/target/servertest"
 	"github.com/hizo/hizo/crypto/secret"
@@ -321,4 +322,58 @@ func FuzzPostgresLogin(f *testing.F) {
 			t.Errorf("admitted: %q", params)
 		}
 	})
+}
+
+// A login continues with the next address of a name after a failure that follows the TCP handshake.
+func TestPostgresTriesEveryAddress(t *testing.T) {
+	old := net.DefaultResolver
+	defer func() { net.DefaultResolver = old }()
+	net.DefaultResolver = &net.Resolver{PreferGo: true, Dial: func(context.Context, string, string) (net.Conn, error) {
+		client, server := net.Pipe()
+		go serveTwoAddresses(server)
+		return client, nil
+	}}
+	port := "0"
+	for _, host := range []string{"127.0.0.1", "127.0.0.2"} {
+		l, err := net.Listen("tcp", net.JoinHostPort(host, port))
+		if err != nil {
+			t.Skip(err) // not every system has a second loopback address
+		}
+		defer l.Close()
+		_, port, _ = net.SplitHostPort(l.Addr().String())
+		go func() {
+			for conn, err := l.Accept(); err == nil; conn, err = l.Accept() {
+				_, _, _ = pgStart(conn)
+				pgFatal(conn, "57P03", "response of "+host)
+				conn.Close()
+			}
+		}()
+	}
+	p, err := New("postgresql", map[string]string{"host": "db.example.", "port": port, "database": "a", "tls": "disable"})
+	must(t, err)
+	c, err := p.(*postgres).config(map[string]secret.Bytes{"username": secret.New([]byte("job"))}, nil)
+	must(t, err)
+	_, err = pgconn.ConnectConfig(t.Context(), c)
+	if err == nil || !strings.Contains(err.Error(), "of 127.0.0.1") || !strings.Contains(err.Error(), "of 127.0.0.2") {
+		t.Errorf("got %v", err)
+	}
+}
+
+// serveTwoAddresses responds to one DNS query over TCP with 127.0.0.1 and 127.0.0.2.
+func serveTwoAddresses(conn net.Conn) {
+	defer conn.Close()
+	var m dnsmessage.Message
+	query := make([]byte, 512)
+	if n, _ := conn.Read(query); n < 2 || m.Unpack(query[2:n]) != nil {
+		return
+	}
+	m.Response, m.Authoritative, m.Additionals = true, true, nil
+	for i, q := byte(1), m.Questions[0]; i <= 2 && q.Type == dnsmessage.TypeA; i++ {
+		m.Answers = append(m.Answers, dnsmessage.Resource{
+			Header: dnsmessage.ResourceHeader{Name: q.Name, Class: q.Class},
+			Body:   &dnsmessage.AResource{A: [4]byte{127, 0, 0, i}},
+		})
+	}
+	response, _ := m.Pack()
+	_, _ = conn.Write(append([]byte{0, byte(len(response))}, response...))
 }

@@ -158,6 +158,7 @@ func (a *Agent) Run(ctx context.Context) (int, error) {
 		go a.processes.reportVersions(ctx, func(versions map[string]uint32) { a.recordUse("processes", versions) })
 		go a.processes.sendNotes(ctx, a.id)
 	}
+	a.listeners.running = true
 	return a.follow(ctx, set, values.Follow(ctx, a.source, cached, a.note))
 }
 

@@ -104,14 +104,21 @@ type listeningSource struct {
 	log     *slog.Logger
 	pending []ConnectConfig // listeners that are not open yet
 	failure error           // the first error of the last attempt to open them
+	running bool            // whether the agent already serves values
 }
 
 // Fetch implements values.Source. A listener that cannot be opened makes the result partial.
 func (s *listeningSource) Fetch(ctx context.Context) (*values.Set, error) {
 	s.failure = nil
+	wait := ctx
+	if s.running { // an upstream that waits for a lease must not delay the other values
+		var cancel context.CancelFunc
+		wait, cancel = context.WithTimeout(ctx, time.Second)
+		defer cancel()
+	}
 	for i := 0; i < len(s.pending); {
 		c := s.pending[i]
-		at, err := s.broker.Listen(ctx, c.upstream, broker.Listener{
+		at, err := s.broker.Listen(wait, c.upstream, broker.Listener{
 			Open: c.open, Admit: c.admit, Pass: c.earlierPass(),
 		})
 		if values.IsDenial(err) || client.IsOutage(err) && !values.IsSourceOutage(err) {

@@ -13,6 +13,7 @@ import (
 	"context"
 	"crypto/rand"
 	"errors"
+	"fmt"
 	"os"
 	"strings"
 	"sync"
@@ -80,6 +81,7 @@ type Broker struct {
 
 	opening  sync.Mutex // held while an upstream or a listener is added
 	resolved map[name.ConnectReference]string
+	adding   map[name.Upstream]chan error // results of the add calls that open has not returned yet
 
 	reporting sync.Mutex // serializes version reports to the cluster
 	consumer  *client.Consumer
@@ -96,7 +98,7 @@ func New(cfg Config) *Broker {
 		cfg: cfg, id: strings.ToLower(rand.Text()[:12]), changed: make(chan struct{}, 1),
 		upstreams: map[name.Upstream]*upstream{}, Getenv: os.Getenv,
 	}
-	b.resolved = map[name.ConnectReference]string{}
+	b.resolved, b.adding = map[name.ConnectReference]string{}, map[name.Upstream]chan error{}
 	b.baseCtx, b.end = context.WithCancel(context.Background())
 	b.records, b.endRecords = context.WithCancel(context.Background())
 	return b
@@ -109,28 +111,56 @@ func (b *Broker) Active() bool {
 	return len(b.upstreams) > 0
 }
 
-// open returns the named upstream, after fetching its credential and registering the broker as a
-// consumer of that credential. The caller must hold b.opening.
+// open returns the named upstream, and adds it if necessary. If ctx is done first, adding continues
+// in the background, and a later call returns the result. The caller must hold b.opening.
 func (b *Broker) open(ctx context.Context, n name.Upstream) (*upstream, error) {
 	if b.baseCtx.Err() != nil {
 		return nil, values.ErrClosed
 	}
-	if u := b.upstreams[n]; u != nil {
-		return u, nil
+	result := b.adding[n]
+	if result == nil {
+		if u := b.find(n); u != nil {
+			return u, nil
+		}
+		result = make(chan error, 1)
+		b.adding[n] = result
+		b.working.Go(func() { result <- b.add(b.baseCtx, n) })
 	}
+	var err error
+	select {
+	case err = <-result:
+	case <-ctx.Done():
+		if len(result) == 0 { // prefer a result that is ready
+			return nil, fmt.Errorf("upstream %s: the credential has not arrived yet: %w", n, ctx.Err())
+		}
+		err = <-result
+	}
+	delete(b.adding, n)
+	return b.find(n), err
+}
+
+// find returns the named upstream, or nil if it has not been added.
+func (b *Broker) find(n name.Upstream) *upstream {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.upstreams[n]
+}
+
+// add fetches the credential of a new upstream, and registers the broker as a consumer of it.
+func (b *Broker) add(ctx context.Context, n name.Upstream) error {
 	u := newUpstream(b, n)
 	if err := u.load(ctx); err != nil {
-		return nil, errors.Join(err, u.leases.Close(ctx))
+		return errors.Join(err, u.leases.Close(ctx))
 	}
 	b.mu.Lock()
 	b.upstreams[n] = u
-	b.mu.Unlock()
 	if b.consumer == nil {
 		b.consumer = b.cfg.Cluster.Consumer(client.ConsumerConfig{ID: "broker-" + b.id})
 		// Ignore the error: consumer.Run fails only when its context is canceled.
 		b.recording.Go(func() { _ = b.consumer.Run(b.records) })
 		b.working.Go(func() { b.onSignal(b.changed, "cannot report the versions in use to the cluster", b.report) })
 	}
+	b.mu.Unlock()
 	b.working.Go(u.watch)
 	b.working.Go(func() { b.onSignal(u.due, "the new credential of "+n.String()+" can't be fetched", u.load) })
 	b.recording.Go(func() {
@@ -139,7 +169,7 @@ func (b *Broker) open(ctx context.Context, n name.Upstream) (*upstream, error) {
 		}
 	})
 	signal(b.changed) // makes a background goroutine retry the report if the call below fails
-	return u, b.report(ctx)
+	return b.report(ctx)
 }
 
 // report tells the cluster the oldest version in use of each secret.

@@ -1,6 +1,7 @@
 package broker
 
 import (
+	"context"
 	"fmt"
 	"io"
 	"net"
@@ -19,6 +20,7 @@ import (
 	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/client/upstreams"
 	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/name"
 	"github.com/hizo/hizo/cluster/lease"
 	"github.com/hizo/hizo/cluster/target"
 	"github.com/hizo/hizo/cluster/target/postgres"
@@ -39,7 +41,7 @@ func TestBroker(t *testing.T) {
 		"withdrawn": testWithdrawn,
 		"tokens":    testTokens, "records": testRecords, "leased": testLeased, "moved": testMoved,
 		"narrowed": testNarrowed, "ports": testPorts, "fields": testFields, "fixed": testFixedPort,
-		"withheld": testWithheld,
+		"withheld": testWithheld, "slow": testSlowStart, "denied": testDeniedCredential,
 	} {
 		all.Go(func() {
 			t.Run(n, func(t *testing.T) {
@@ -130,6 +132,32 @@ func testWithdrawn(s *stage) {
 	s.awaitUse("[]")
 	s.grant()
 	s.awaitUse("[1]")
+	s.equal(s.try(), nil)
+}
+
+// The request for the first credential continues after the caller has stopped waiting for it.
+func testSlowStart(s *stage) {
+	ref := must(name.ParseConnectReference(name.ConnectScheme + s.upstream().String()))
+	done, cancel := context.WithCancel(s.Context())
+	cancel()
+	s.calls.Lock()
+	_, err := s.Resolve(done, ref)
+	s.calls.Unlock()
+	s.has(err, "has not arrived yet")
+	s.awaitUse("[1]")
+	s.equal(s.try(), nil)
+	s.equal(must(s.Resolve(done, ref)), s.field("url"))
+}
+
+// A job learns why the cluster has denied the credential, although access to the upstream remains.
+func testDeniedCredential(s *stage) {
+	s.field("url")
+	s.calls.Lock() // or the broker would fetch the credential again at once
+	s.find(s.upstream()).stopIfDenied(&client.Error{Reason: hizov1.ReasonNotFound, Message: "no such lease role"})
+	err := s.try()
+	s.calls.Unlock()
+	s.has(err, "has denied the credential of ml/denied: no such lease role")
+	s.awaitState(func(u *upstream) bool { return u.current != nil })
 	s.equal(s.try(), nil)
 }
 

@@ -110,6 +110,8 @@ func (c *connection) begin(ctx context.Context, rejected *proxy.Credential) (*pr
 	case u.revoked || u.tokenRejected:
 		return nil, nil,
 			fmt.Errorf("the permission to connect to %s was revoked, or the broker's login is no longer valid: ask a SecurityEngineer", u.name)
+	case u.denied != nil:
+		return nil, nil, fmt.Errorf("the cluster has denied the credential of %s: %w", u.name, u.denied)
 	case from == nil || u.sinceConfirmation() >= rejectAfter:
 		return nil, nil, fmt.Errorf(
 			"the cluster has not confirmed the permission to connect to %s for too long: try again later", u.name)

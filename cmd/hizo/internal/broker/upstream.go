@@ -40,6 +40,7 @@ type upstream struct {
 	// revoked only after a second rejection (see handleDenial).
 	tokenRejected bool
 	revoked       bool
+	denied        error         // why the cluster denied a new credential; nil once one is installed
 	stateChanged  chan struct{} // closed and replaced when one of the fields above changes
 	// when the broker last replaced a lease because the upstream server rejected it
 	leaseTried        time.Time
@@ -197,6 +198,7 @@ func (u *upstream) stopIfDenied(err error) {
 	if client.IsDenial(err) && !client.IsReason(err, hizov1.ReasonUnauthenticated) {
 		u.b.mu.Lock()
 		defer u.b.mu.Unlock()
+		u.denied = err
 		u.stop()
 	}
 }
@@ -242,7 +244,7 @@ func (u *upstream) sinceConfirmation() time.Duration {
 
 // install makes c the current credential, and schedules the closing of older credentials' sessions.
 func (u *upstream) install(c *credential) {
-	u.current, u.route = c, c.route
+	u.current, u.route, u.denied = c, c.route, nil
 	for old := range u.credentials {
 		old.replacedBy(c, u.b.cfg.Drain)
 		u.dropUnused(old)

@@ -19,6 +19,7 @@ package child
 import (
 	"fmt"
 	"os"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -99,6 +100,7 @@ type Child struct {
 	pty        *os.File // master side of the child's PTY, or nil if it has none
 	outputs    outputs
 	started    time.Time
+	killed     atomic.Bool // whether Stop has finished terminating the process group
 
 	exited chan struct{} // closed when the main process has exited and status is set
 	done   chan struct{} // closed when the child has exited and its output has been written
@@ -160,10 +162,16 @@ func (c *Child) watch() {
 			if c.status.Signal == unix.SIGHUP {
 				c.outputs.terminating.Store(true)
 			}
-			c.outputs.drain()
+			c.outputs.drain(c.abandoned)
 			close(c.done)
 		}()
 	}
+}
+
+// abandoned reports whether the child was asked to end, and only descendants that have left its
+// process group can still write output. No forwarded signal reaches those.
+func (c *Child) abandoned() bool {
+	return c.killed.Load() || c.outputs.terminating.Load() && c.groupEmpty()
 }
 
 // groupPoll is how often Stop checks whether the process group is empty. Polling is needed because
@@ -172,7 +180,7 @@ const groupPoll = 20 * time.Millisecond
 
 // Stop terminates the child's whole process group. It sends sig, waits up to the grace period, and
 // then sends SIGKILL to any remaining processes. If the grace period is 0, only SIGKILL is sent.
-// Stop returns when the child is done.
+// Stop returns when the child is done. It does not wait for masked output that is not being read.
 func (c *Child) Stop(sig syscall.Signal, grace time.Duration) Status {
 	if grace > 0 {
 		c.Signal(sig)
@@ -182,6 +190,8 @@ func (c *Child) Stop(sig syscall.Signal, grace time.Duration) Status {
 	if !c.groupEmpty() {
 		c.Signal(unix.SIGKILL)
 	}
+	c.killed.Store(true)
+	c.outputs.terminating.Store(true)
 	<-c.done
 	return c.status
 }

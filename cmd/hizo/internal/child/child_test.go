@@ -448,3 +448,86 @@ func TestNoVariablesAreNone(t *testing.T) {
 		t.Error("the command has inherited the token")
 	}
 }
+
+// startMasked starts a script whose masked output goes to out.
+func startMasked(t *testing.T, out *os.File, script string) (*child.Supervisor, *child.Child) {
+	t.Helper()
+	k := child.NewSupervisor(child.Streams{In: os.Stdin, Out: out, Err: out})
+	t.Cleanup(k.Close)
+	c, err := k.Start(child.Command{
+		Path: "/bin/sh", Argv: []string{"sh", "-c", script}, Env: os.Environ(), Masks: mask.New([]byte("hunter2")),
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return k, c
+}
+
+// Only a closed pipe ends a child whose masked output cannot be written.
+func TestOutputErrors(t *testing.T) {
+	master, terminal, err := pty.Open()
+	if err != nil {
+		t.Fatal(err)
+	}
+	master.Close()
+	r, pipe, _ := os.Pipe()
+	r.Close()
+	full, _ := os.OpenFile("/dev/full", os.O_WRONLY, 0)
+	readOnly, _ := os.Open(os.DevNull)
+	for cause, out := range map[string]*os.File{"EIO": terminal, "ENOSPC": full, "EBADF": readOnly, "EPIPE": pipe} {
+		want := child.Status{Code: 7}
+		if cause == "EPIPE" {
+			want.Code = 8
+		}
+		_, c := startMasked(t, out, "head -c 300000 /dev/zero && exit 7; exit 8")
+		if <-c.Done(); c.Status() != want {
+			t.Errorf("%s: %v", cause, c.Status())
+		}
+		out.Close()
+	}
+}
+
+// A child that was asked to end becomes done, whatever happens to its masked output.
+func TestOutputDoesNotDelayTheEndForever(t *testing.T) {
+	// The descendant leaves the process group, and exits once its output is closed.
+	const descendant = `setsid sh -c 'while echo up; do sleep 0.3; done' & wait`
+	var all sync.WaitGroup // the cases mostly wait, so they run concurrently
+	for _, tc := range []struct {
+		name, script string
+		stop, read   bool
+	}{
+		{"Stop, blocked output", "echo up; exec yes", true, false},
+		{"Stop, descendant", descendant, true, true},
+		{"SIGTERM, descendant", descendant, false, true},
+	} {
+		r, w, err := os.Pipe()
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer r.Close()
+		defer w.Close()
+		k, c := startMasked(t, w, tc.script)
+		line(t, bufio.NewReader(r), "up")
+		if tc.read {
+			go io.Copy(io.Discard, r)
+		} else {
+			await(t, "a full pipe", func() bool {
+				n, err := unix.Poll([]unix.PollFd{{Fd: int32(w.Fd()), Events: unix.POLLOUT}}, 0)
+				return n == 0 && err == nil && state(c.Pid()) == "S"
+			})
+		}
+		if tc.stop {
+			go c.Stop(unix.SIGTERM, time.Minute)
+		} else {
+			k.Forward(unix.SIGTERM)
+		}
+		all.Go(func() {
+			select {
+			case <-c.Done():
+			case <-time.After(30 * time.Second):
+				t.Errorf("%s: the child is not done", tc.name)
+			}
+		})
+	}
+	all.Wait()
+}

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math"
 	"os"
 	"sync"
 	"sync/atomic"
@@ -20,6 +21,10 @@ import (
 // because a surviving descendant of the child can keep the output open forever.
 const drainAfter = 2 * time.Second
 
+// maxBuffered is the most output, in bytes, that an exited child can have left in its two pipes
+// (see pipe-max-size in pipe(7)).
+const maxBuffered = 2 << 20
+
 // outputs masks the output of a child and copies it to the output streams of this process.
 type outputs struct {
 	copies sync.WaitGroup
@@ -28,7 +33,7 @@ type outputs struct {
 	to     []*os.File
 
 	writing     atomic.Int32 // number of writes to the output streams that are in progress
-	terminating atomic.Bool  // whether a signal has asked the job to end
+	terminating atomic.Bool  // whether a signal or Child.Stop has asked the job to end
 	lost        atomic.Bool  // whether output could not be written
 }
 
@@ -82,13 +87,10 @@ func (s stream) Write(p []byte) (int, error) {
 		return n, err
 	}
 	s.outputs.reportLoss(err)
-	// The child writes to a pipe, so it cannot be told about a full disk or a similar limit. Drop
-	// the data and keep copying. Returning the error would close the pipe and kill the child with
-	// SIGPIPE, whereas a full disk would not have killed it.
-	if errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) || errors.Is(err, syscall.EFBIG) {
-		return len(p), nil
-	}
-	return n, err
+	// The child writes to a pipe or PTY, so it cannot be told about a full disk, a closed terminal or
+	// a similar error. Drop the data and keep copying. Returning the error would close the pipe or
+	// PTY and kill the child with SIGPIPE or SIGHUP, whereas the error itself would not have.
+	return len(p), nil
 }
 
 // reportLoss records that some of the child's output was lost. On the first call, it also prints
@@ -102,24 +104,34 @@ func (o *outputs) reportLoss(why error) {
 // drain waits until all output is copied, or until no output has arrived for the drainAfter period.
 // While a write to this process's own output is blocked, drain keeps waiting indefinitely. That
 // stops being the case once a signal has asked the job to terminate.
-func (o *outputs) drain() {
+//
+// Once `abandoned` returns true, drain waits only for the output that is already buffered, even if
+// a descendant of the child keeps writing. Copying continues after drain has returned.
+func (o *outputs) drain(abandoned func() bool) {
 	drained := make(chan struct{})
 	go func() { o.copies.Wait(); close(drained) }()
 	tick := time.NewTicker(drainAfter)
 	defer tick.Stop()
-	for before, wasBlocked := int64(-1), false; ; {
+	limit := int64(math.MaxInt64) // value of o.read at which the buffered output has been read
+	for before, wasBlocked := int64(-1), true; ; {
 		select {
 		case <-drained:
 			return
 		case <-tick.C:
 			now, blocked := o.read.Load(), o.writing.Load() > 0
+			keepsUp := !blocked && !wasBlocked
+			if abandoned() {
+				if limit = min(limit, now+maxBuffered); keepsUp || now > limit {
+					return
+				}
+			}
 			switch {
 			case now != before:
 				before = now
-			case !blocked && !wasBlocked:
+			case keepsUp:
 				return
 			case blocked && o.terminating.Load():
-				o.reportLoss(errors.New("the run was asked to end, and nobody reads the output"))
+				o.reportLoss(errors.New("the command was asked to end, and the output is not being read"))
 				return
 			}
 			wasBlocked = blocked

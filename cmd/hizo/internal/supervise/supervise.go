@@ -73,6 +73,7 @@ type supervision struct {
 	retry     values.Backoff
 	checked   *values.Set // values for which the command is being restarted
 	postponed string      // why the restart is postponed; empty if it is not
+	inFiles   bool        // whether the files already hold the pending values of a postponed restart
 
 	splay     <-chan time.Time
 	stopped   chan child.Status // receives the old child's exit status during a restart; nil otherwise
@@ -209,11 +210,14 @@ func (s *supervision) changed(set *values.Set) {
 	idle, digests := s.stopped == nil && s.reloaded == nil, set.Digests()
 	if idle && len(digests.Changed(s.applied)) == 0 {
 		// The values are unchanged, although their versions may be newer.
+		if s.postponed != "" { // the files hold the values of the postponed restart
+			s.updateFiles(set)
+		}
 		s.pending, s.splay, s.applied, s.postponed = nil, nil, digests, ""
 		s.recordUse(s.merged(digests, func(string) bool { return false }))
 		return
 	}
-	s.pending = set
+	s.pending, s.inFiles = set, false
 	if idle && s.splay == nil {
 		s.startSplay()
 	}
@@ -254,8 +258,18 @@ func (s *supervision) applyPending(ctx context.Context) {
 	names := strings.Join(digests.Changed(s.applied), ", ")
 	if s.OnChange.Kind == Restart {
 		if err := s.check(set); err != nil { // keep the running command, rather than have none
+			// The delay has no limit, so the files must not keep revoked or outdated values. If this
+			// update fails, it is retried together with the restart.
+			var updateErr error
+			if !s.inFiles {
+				updateErr = s.Job.Update(set)
+				s.inFiles = updateErr == nil
+			}
 			if s.splay = time.After(time.Second); s.postponed != err.Error() {
 				s.Note("hizo: changed: %s: the command cannot be restarted yet (%v): retrying", names, err)
+				if updateErr != nil {
+					s.Note("hizo: cannot update the files with secrets (%v): retrying", updateErr)
+				}
 			}
 			s.postponed = err.Error()
 			return

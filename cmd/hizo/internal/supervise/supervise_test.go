@@ -421,6 +421,28 @@ func TestRestartWaitsForAnUnavailableVariable(t *testing.T) {
 	next := set(3, "three", "tre")
 	next.Unavailable = []string{"NEW"} // the command has never had this variable
 	x.news <- next
-	x.line("term one uno")
+	x.line("term one due")
 	x.line("run three tre")
+}
+
+// While a restart is postponed, the files follow the values, also back to those in use.
+func TestFilesAreUpdatedWhileARestartIsPostponed(t *testing.T) {
+	x := start(t, "plain", supervise.Config{OnChange: supervise.Reaction{Kind: supervise.Restart}})
+	x.line("run one uno")
+	holds := func(want string) {
+		t.Helper()
+		if got, err := os.ReadFile(filepath.Join(x.dir, "FILE")); string(got) != want {
+			t.Fatalf("got %q, %v, want %q", got, err, want)
+		}
+	}
+	partial := set(2, "one", "due").Only(func(variable string) bool { return variable != "PW" })
+	partial.Unavailable = []string{"PW"}
+	x.news <- partial
+	for x.noted("cannot be restarted yet") == 0 {
+		time.Sleep(2 * time.Millisecond)
+	}
+	holds("due")
+	x.news <- set(3, "one", "uno")
+	x.uses("db@1 file@1", "db@3 file@3")
+	holds("uno")
 }

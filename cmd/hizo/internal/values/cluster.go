@@ -19,7 +19,8 @@ import (
 // Cluster is a Source that gets its values from a cluster.
 type Cluster struct {
 	// Broker resolves hizo-connect:// references to the connection details of the local credential
-	// proxy. Set it before the first Fetch.
+	// proxy. Set it before the first Fetch. It must return the details that it already has even if
+	// the context is done.
 	Broker func(context.Context, name.ConnectReference) (string, error)
 	// Injector fetches the values from the cluster. It defaults to the client's SecretService.
 	Injector inject.Injector
@@ -310,13 +311,19 @@ func (r *resolver) compose(
 	return nil
 }
 
-func (c *Cluster) connect(ctx context.Context, set *Set, variable string, ref name.ConnectReference) error {
-	text, err := c.Broker(ctx, ref)
+// connect adds a connection detail of the credential proxy, which may have to wait for a lease.
+func (r *resolver) connect(ctx context.Context, set *Set, variable string, ref name.ConnectReference) error {
+	if r.following {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithDeadline(ctx, r.deadline)
+		defer cancel()
+	}
+	text, err := r.Broker(ctx, ref)
 	if err == nil {
 		set.Values = append(set.Values, Value{
 			Name: variable, Bytes: secret.New([]byte(text)), Text: ref.String(), Leased: true, Brokered: true,
 		})
-		c.leased = true
+		r.leased = true
 	}
 	return err
 }

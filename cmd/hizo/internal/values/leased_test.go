@@ -138,3 +138,23 @@ func TestLeaseOutageAffectsOnlyItsVariables(t *testing.T) {
 		expect("failed: true y5") // a revoked lease is not served while its replacement fails
 	})
 }
+
+// A running job waits for the credential proxy no longer than for a lease.
+func TestSlowUpstreamAffectsOnlyItsVariables(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		want, _ := ParseWant("DB", "hizo-connect://ml/db")
+		c := NewCluster(Job{Wants: []Want{want}}, nil, t.Logf)
+		c.Broker = func(ctx context.Context, _ name.ConnectReference) (string, error) {
+			Sleep(ctx, time.Minute)
+			return "address", ctx.Err()
+		}
+		if _, err := c.Fetch(t.Context()); err != nil {
+			t.Errorf("a job that is not running yet must wait: %v", err)
+		}
+		c.following = true
+		start := time.Now()
+		if _, err := c.Fetch(t.Context()); err == nil || time.Since(start) != leaseWait {
+			t.Errorf("got %v after %v", err, time.Since(start))
+		}
+	})
+}

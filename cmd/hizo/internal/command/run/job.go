@@ -76,25 +76,21 @@ func (j *runJob) Live(name string) bool {
 
 // Update implements supervise.Job.
 func (j *runJob) Update(set *values.Set) error {
-	if set.Denied != nil {
-		var errs []error
-		for _, v := range j.vars {
-			if v.as == asFile {
-				errs = append(errs, j.dir.Remove(v.name))
-			}
+	var errs []error
+	var kept []variable
+	for _, v := range j.vars { // remove files first, so that a failed write cannot prevent that
+		switch {
+		case v.as != asFile:
+		case set.Denied != nil || slices.Contains(set.Unavailable, v.name):
+			errs = append(errs, j.dir.Remove(v.name))
+		default:
+			kept = append(kept, v)
 		}
-		return errors.Join(errs...)
 	}
-	for _, v := range j.vars {
-		if v.as != asFile {
-			continue
-		}
-		if slices.Contains(set.Unavailable, v.name) {
-			if err := j.dir.Remove(v.name); err != nil {
-				return err
-			}
-			continue
-		}
+	if err := errors.Join(errs...); err != nil {
+		return err
+	}
+	for _, v := range kept {
 		value, ok := set.Get(v.name)
 		if !ok {
 			return fmt.Errorf("no value for %s", v.name)
