@@ -489,7 +489,7 @@ func TestOutputErrors(t *testing.T) {
 
 // A child that was asked to end becomes done, whatever happens to its masked output.
 func TestOutputDoesNotDelayTheEndForever(t *testing.T) {
-	// The descendant leaves the process group, and exits once its output is closed.
+	// The descendant leaves the process group, and exits when the test process does.
 	const descendant = `setsid sh -c 'while echo up; do sleep 0.3; done' & wait`
 	var all sync.WaitGroup // the cases mostly wait, so they run concurrently
 	for _, tc := range []struct {
