@@ -349,7 +349,9 @@ func TestPostgresTriesEveryAddress(t *testing.T) {
 			}
 		}()
 	}
-	p, err := New("postgresql", map[string]string{"host": "db.example.", "port": port, "database": "a", "tls": "disable"})
+	p, err := New("postgresql", map[string]string{
+		"host": "db.example.", "port": port, "database": "a", "tls": "disable",
+	})
 	must(t, err)
 	c, err := p.(*postgres).config(map[string]secret.Bytes{"username": secret.New([]byte("job"))}, nil)
 	must(t, err)

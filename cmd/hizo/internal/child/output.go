@@ -87,9 +87,9 @@ func (s stream) Write(p []byte) (int, error) {
 		return n, err
 	}
 	s.outputs.reportLoss(err)
-	// The child writes to a pipe or PTY, so it cannot be told about a full disk, a closed terminal or
-	// a similar error. Drop the data and keep copying. Returning the error would close the pipe or
-	// PTY and kill the child with SIGPIPE or SIGHUP, whereas the error itself would not have.
+	// The child writes to a pipe or PTY, so it cannot be told about a full disk, a closed terminal
+	// or a similar error. Drop the data and keep copying. Returning the error would close the pipe
+	// or PTY and kill the child with SIGPIPE or SIGHUP, whereas the error itself would not have.
 	return len(p), nil
 }
 
