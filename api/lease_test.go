@@ -235,8 +235,8 @@ func TestLeases_Slow(t *testing.T) {
 	}
 }
 
-// Status names the pipelines of a role whose last lease failed, until a lease is issued or the role
-// is changed.
+// Status names a role whose last lease failed, until a lease is issued or the role or its admin
+// secret is changed. A caller who cannot list the role sees its pipelines instead.
 func leaseFailuresInTheStatus(t *testing.T, l *leases) {
 	ctx, c := t.Context(), neighbors{l.Cluster, t}
 	must(l.Engineer.Upstreams().PutUpstream(ctx, &hizov1.PutUpstreamRequest{
@@ -248,24 +248,41 @@ func leaseFailuresInTheStatus(t *testing.T, l *leases) {
 	l.putAdmin("flaky", "boss")
 	putRole := func() { l.must(l.putRole("flaky")) }
 	putRole()
-	failing := func() []string {
-		return slices.DeleteFunc(namesWith(t, l.Engineer, hizov1.PipelineNotReady), func(n string) bool {
-			return n != "ml/direct" && n != "ml/proxied"
-		})
-	}
-	for fix, apply := range map[string]func(){"a new lease": func() {
-		l.must(l.train.Leases().Revoke(ctx, &hizov1.RevokeLeasesRequest{Id: l.mustIssue().Id}))
-	}, "a change of the role": putRole} {
-		l.putAdmin("flaky", "unknown")
-		if _, err := l.issue(ctx, l.train, "db"); apitest.Reason(err) != hizov1.ReasonTarget {
-			t.Errorf("a lease without an administrator: %v", err)
+	owner := l.User("olga", "PipelineOwner")
+	failing := func(as *apitest.Session) (items []string) {
+		for _, item := range must(as.Overview().GetOverview(ctx, &hizov1.GetOverviewRequest{})).Items {
+			if slices.Contains([]string{"ml/db", "ml/direct", "ml/proxied"}, item.Name) {
+				items = append(items, item.Kind+":"+item.Name)
+			}
 		}
-		l.putAdmin("flaky", "boss")
-		if got := failing(); len(got) != 2 {
-			t.Errorf("before %s: %q", fix, got)
+		return items
+	}
+	for fix, apply := range map[string]func(){
+		"a new lease": func() {
+			l.must(l.train.Leases().Revoke(ctx, &hizov1.RevokeLeasesRequest{Id: l.mustIssue().Id}))
+		},
+		"a change of the role": putRole,
+		"a new admin secret":   func() { l.putAdmin("flaky", "boss") },
+	} {
+		for _, g := range l.gates {
+			g.set(g.before, "create", func(target.User) error { return errors.New("down") })
+		}
+		if _, err := l.issue(ctx, l.train, "db"); apitest.Reason(err) != hizov1.ReasonTarget {
+			t.Errorf("a lease from a failing server: %v", err)
+		}
+		for _, g := range l.gates {
+			g.set(g.before, "create", nil)
+		}
+		for as, want := range map[*apitest.Session][]string{
+			l.Engineer: {"lease.role-failing:ml/db"},
+			owner:      {"pipeline.not-ready:ml/direct", "pipeline.not-ready:ml/proxied"},
+		} {
+			if got := failing(as); !slices.Equal(got, want) {
+				t.Errorf("before %s, %s sees %q, want %q", fix, as.Principal, got, want)
+			}
 		}
 		apply()
-		if got := failing(); len(got) != 0 {
+		if got := append(failing(l.Engineer), failing(owner)...); got != nil {
 			t.Errorf("after %s: %q", fix, got)
 		}
 	}

@@ -180,6 +180,16 @@ func TestOverviewNamesAPipelineThatCannotRun(t *testing.T) {
 		expect("at first")
 		test.damage(n)
 		expect("broken", "ml/"+n)
+		if cause, ok := map[string]string{
+			"role-full": "reached its limit", "role-deleted": "not found", "upstream-admin-deleted": "the admin secret",
+		}[n]; ok {
+			status := must(admin.Overview().GetOverview(ctx, &hizov1.GetOverviewRequest{}))
+			if !slices.ContainsFunc(status.Items, func(item *hizov1.GetOverviewResponse_Item) bool {
+				return item.Name == "ml/"+n && strings.Contains(item.Text, cause)
+			}) {
+				t.Errorf("%s: status does not say %q: %v", n, cause, status.Items)
+			}
+		}
 		test.repair(n)
 		expect("repaired")
 	}

@@ -47,6 +47,7 @@ const (
 	RotationOverdue          Condition = "rotation.overdue"
 	RotationBlocked          Condition = "rotation.blocked"
 	RotationNotReady         Condition = "rotation.not-ready"
+	LeaseRoleFailing         Condition = "lease.role-failing"
 	LeaseRevocationFailing   Condition = "lease.revocation-failing"
 	LeaseIrrevocable         Condition = "lease.irrevocable"
 	PipelineNotReady         Condition = "pipeline.not-ready"

@@ -283,8 +283,8 @@ type GetOverviewResponse_Item struct {
 	// node.snapshot-overdue, node.old-version, node.tampered, node.certificate-expiring,
 	// node.web-disabled, node.web-certificate-invalid, node.web-certificate-expiring,
 	// rotation.failing, rotation.dry-run-failed, rotation.paused, rotation.overdue,
-	// rotation.blocked, rotation.not-ready, lease.revocation-failing, lease.irrevocable,
-	// pipeline.variable-expiring, pipeline.not-ready, vault.quota-reached,
+	// rotation.blocked, rotation.not-ready, lease.role-failing, lease.revocation-failing,
+	// lease.irrevocable, pipeline.variable-expiring, pipeline.not-ready, vault.quota-reached,
 	// key.shares-unconfirmed, key.rotation-stuck, backup.not-configured, backup.failing,
 	// backup.overdue, sink.failing, sink.lagging, sink.change-pending, checkpoint.stalled,
 	// issuer.unreachable, access.one-engineer, access.break-glass, denials.burst.

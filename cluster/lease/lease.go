@@ -72,8 +72,9 @@ type Engine struct {
 
 // failure is why the last user of a lease role could not be created.
 type failure struct {
-	revision [16]byte // of the role
-	message  string   // see Engine.SafeMessage
+	revision     [16]byte // of the role
+	adminVersion uint32   // of the administrator's secret
+	message      string   // see Engine.SafeMessage
 }
 
 // maxFailedRoles limits each vault's entries in Engine.failures, which keeps deleted roles until the
@@ -176,12 +177,12 @@ func (e *Engine) Create(
 	err := e.call(ctx, role, holderVault(l), admin, func(ctx context.Context, users target.Users) error {
 		return users.Create(ctx, user)
 	})
-	e.recordOutcome(ctx, role, err)
+	e.recordOutcome(ctx, role, admin.Version, err)
 	return err
 }
 
 // recordOutcome updates e.failures with the result of creating a user.
-func (e *Engine) recordOutcome(ctx context.Context, role fsm.LeaseRole, err error) {
+func (e *Engine) recordOutcome(ctx context.Context, role fsm.LeaseRole, adminVersion uint32, err error) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	switch failed := e.failures[role.Vault]; {
@@ -189,21 +190,22 @@ func (e *Engine) recordOutcome(ctx context.Context, role fsm.LeaseRole, err erro
 		delete(failed, role.Name)
 	case ctx.Err() != nil || errors.Is(err, target.ErrBusy): // the client has left, or will try again
 	case failed == nil:
-		e.failures[role.Vault] = map[string]failure{role.Name: {role.Revision, e.SafeMessage(err)}}
+		e.failures[role.Vault] = map[string]failure{role.Name: {role.Revision, adminVersion, e.SafeMessage(err)}}
 	case len(failed) < maxFailedRoles:
-		failed[role.Name] = failure{role.Revision, e.SafeMessage(err)}
+		failed[role.Name] = failure{role.Revision, adminVersion, e.SafeMessage(err)}
 	}
 }
 
 // LastFailure returns why the last call of Create for a role failed, in the form of SafeMessage. It
-// returns "" if the call succeeded, or if the role or the leader has changed since. e may be nil.
-func (e *Engine) LastFailure(role fsm.LeaseRole) string {
+// returns "" if the call succeeded, or if the role, the leader or the current version of the
+// administrator's secret (adminVersion) has changed since. e may be nil.
+func (e *Engine) LastFailure(role fsm.LeaseRole, adminVersion uint32) string {
 	if e == nil {
 		return ""
 	}
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	if f := e.failures[role.Vault][role.Name]; f.revision == role.Revision {
+	if f := e.failures[role.Vault][role.Name]; f.revision == role.Revision && f.adminVersion == adminVersion {
 		return f.message
 	}
 	return ""

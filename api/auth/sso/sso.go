@@ -85,6 +85,7 @@ type Logins struct {
 	// polls and older are two generations of poll states, keyed by ticket ID. When polls is full,
 	// it becomes the new older, and polls is reset to an empty map.
 	polls, older map[string]*pollState
+	approved     map[string]*Person // by Person.Ticket; see keepApproved
 }
 
 // pollState tracks when the identity provider may next be contacted for one login. Logins.mu guards
@@ -100,6 +101,7 @@ func New(known *limit.KnownNetworks, clock func() time.Time) *Logins {
 	return &Logins{
 		requests: limit.NewLimiter(limit.LimiterConfig{Address: perAddress, Total: total, Now: clock}, known),
 		polls:    make(map[string]*pollState),
+		approved: make(map[string]*Person),
 	}
 }
 
@@ -214,7 +216,7 @@ func (t *ticket) nextPoll(now, interval int64) int64 {
 
 // PollDevice asks the provider whether the user has approved the login. If it is called before the
 // poll interval has elapsed, it does not contact the provider. It returns either the authenticated
-// user, or the time at which to call again.
+// user, or the time at which to call again. It returns the same user again until EndDevice.
 func (l *Logins) PollDevice(ctx context.Context, c *Cluster, sealed string) (_ *Person, again int64, _ error) {
 	t, err := c.open(deviceTicket, sealed)
 	if err != nil {
@@ -222,6 +224,9 @@ func (l *Logins) PollDevice(ctx context.Context, c *Cluster, sealed string) (_ *
 	}
 	u, wait := l.acquirePoll(c, t)
 	if wait == never {
+		if p := l.findApproved(t); p != nil {
+			return p, 0, nil
+		}
 		return nil, 0, reject(Used)
 	}
 	if u == nil {
@@ -233,7 +238,7 @@ func (l *Logins) PollDevice(ctx context.Context, c *Cluster, sealed string) (_ *
 	u.inFlight, u.next = false, never
 	switch why, _ := issuer.Reason(err); {
 	case err == nil:
-		return t.person(account), 0, nil
+		return l.keepApproved(t.person(account), c.Now), 0, nil
 	case why == issuer.SlowDown:
 		u.interval += slowDownStep
 	case why != issuer.Pending && why != issuer.Unavailable:

@@ -381,3 +381,30 @@ func TestUnauthenticatedRequestsAreBounded(t *testing.T) {
 		}
 	}
 }
+
+func TestApprovalIsKeptUntilTheLoginEnds(t *testing.T) {
+	w := newFixture(t)
+	sealed := w.device(300)
+	w.idp.ReplyToken(claims{"sub": "u1"})
+	w.Now += 5000
+	var person *Person
+	for range 2 {
+		var err error
+		person, _, err = w.PollDevice(t.Context(), w.Cluster, sealed)
+		if w.want(err, ""); person.Subject != "u1" {
+			t.Fatalf("got %v", person)
+		}
+	}
+	w.EndDevice(person)
+	_, _, err := w.PollDevice(t.Context(), w.Cluster, sealed)
+	w.want(err, Used)
+	w.asked(1)
+
+	for i := range 2 * maxApproved {
+		w.keepApproved(&Person{Ticket: fmt.Append(nil, i), Expires: 1}, 0)
+	}
+	full := len(w.approved)
+	if w.keepApproved(person, 1); full != maxApproved || len(w.approved) != 1 {
+		t.Errorf("%d approvals were kept, and %d after their expiry", full, len(w.approved))
+	}
+}

@@ -136,7 +136,14 @@ func (s *survey) whyNoAttempt(r *fsm.Rotation) string {
 	return ""
 }
 
+// checkLeases reports failing lease roles and revocations. A caller with roles only in some vaults
+// sees the lease roles of those vaults, and the rest of the topic is hidden.
 func (s *survey) checkLeases() error {
+	if !s.may(policy.LeaseFailedList) {
+		s.checkLeaseRoles(s.vaults(policy.LeaseRoleList))
+		return errHidden
+	}
+	s.checkLeaseRoles(gate.Vaults{""})
 	for _, queue := range slices.Sorted(maps.Keys(s.Store.LeaseQueues())) {
 		leases, _ := s.Store.LeaseQueue(queue, math.MaxInt64, "", queueSample)
 		if i := slices.IndexFunc(leases, func(l fsm.Lease) bool { return l.Tries > 0 }); i >= 0 {
@@ -153,6 +160,28 @@ func (s *survey) checkLeases() error {
 			"hizo lease failed list"))
 	}
 	return nil
+}
+
+func (s *survey) checkLeaseRoles(vaults gate.Vaults) {
+	s.leaseVaults = vaults
+	for _, v := range s.Store.Vaults() {
+		if !vaults.Has(v.Name) {
+			continue
+		}
+		for _, role := range s.Store.LeaseRolesAfter(v.Name, "") {
+			if why := s.lastLeaseFailure(role); why != "" {
+				name := role.Vault + "/" + role.Name
+				s.add(hizov1.LeaseRoleFailing.Failure(name, "The last lease could not be issued: "+why+
+					". After the repair, repeat `hizo lease role put`, which tests the role.", "hizo lease role show "+name))
+			}
+		}
+	}
+}
+
+// lastLeaseFailure returns why the last lease of a role failed at the database server, or "".
+func (s *survey) lastLeaseFailure(role fsm.LeaseRole) string {
+	admin, _ := s.Store.Secret(role.Vault, role.AdminPath)
+	return s.Leases.LastFailure(role, admin.Current)
 }
 
 func (s *survey) checkPipelines() error {

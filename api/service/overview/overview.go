@@ -33,7 +33,7 @@ var topics = []topic{
 	{"cluster", []policy.Action{policy.ClusterMembers}, (*survey).checkCluster},
 	{"node", []policy.Action{policy.ClusterMembers}, (*survey).checkNodes},
 	{"rotation", nil, (*survey).checkRotations},
-	{"lease", []policy.Action{policy.LeaseFailedList}, (*survey).checkLeases},
+	{"lease", nil, (*survey).checkLeases},
 	{"pipeline", nil, (*survey).checkPipelines},
 	{"vault", nil, (*survey).checkVaults},
 	{"key", []policy.Action{policy.KeysList, policy.KeysConfirm}, (*survey).checkKeys},
@@ -58,6 +58,8 @@ type survey struct {
 	ctx    context.Context
 	status cluster.Status
 	items  []*attention.Item
+
+	leaseVaults gate.Vaults // the vaults whose lease roles checkLeases has examined
 
 	fields     map[fsm.Ref][]string // field names of the secret versions that were decrypted recently
 	fieldBytes int                  // approximate size of `fields`

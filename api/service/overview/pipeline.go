@@ -20,6 +20,7 @@ import (
 var (
 	errNotShared = errors.New("refers to something in another vault that is not shared")
 	errNoValue   = errors.New("has no usable value")
+	errNoLease   = errors.New("cannot get a lease")
 )
 
 // readiness holds the state of the check of one pipeline. The check must agree with
@@ -45,7 +46,7 @@ func (s *survey) checkReadiness(pipeline string, p *fsm.Pipeline) error {
 		s.add(hizov1.PipelineNotReady.Failure(pipeline, why, "hizo pipeline check "+pipeline))
 	} else if r.failing != "" {
 		s.add(hizov1.PipelineNotReady.Failure(pipeline,
-			"The last lease of "+r.failing+" could not be issued: "+r.failure, "hizo lease role show "+r.failing))
+			"The last lease of "+r.failing+" could not be issued: "+r.failure, "hizo pipeline show "+pipeline))
 	}
 	return err
 }
@@ -63,7 +64,8 @@ func (r *readiness) whyDenied() (string, error) {
 		return denied + "all its identities are disabled.", nil
 	}
 	for _, v := range p.Variables {
-		if err := r.checkVariable(v); errors.Is(err, errNotShared) || errors.Is(err, errNoValue) {
+		err := r.checkVariable(v)
+		if errors.Is(err, errNotShared) || errors.Is(err, errNoValue) || errors.Is(err, errNoLease) {
 			return fmt.Sprintf("%sthe variable %s %v.", denied, grant.DisplayName(v.Name), err), nil
 		} else if err != nil {
 			return "", err
@@ -118,7 +120,7 @@ func (r *readiness) isForbiddenToAll(principals []string) (bool, error) {
 	return true, nil
 }
 
-// checkVariable returns errNotShared or errNoValue if a variable fails every run.
+// checkVariable returns errNotShared, errNoValue or errNoLease if a variable fails every run.
 func (r *readiness) checkVariable(v fsm.PipelineVariable) error {
 	if v.Reference == "" {
 		r.need(policy.Open, policy.Pipeline(r.pipeline.Vault, r.pipeline.Name))
@@ -157,17 +159,23 @@ func (r *readiness) isRevoked(v fsm.PipelineVariable) bool {
 }
 
 // isUsable reports whether a run can get the lease, upstream or field that a reference names. It
-// reads the reference's vault, so call grant.CheckShared first.
+// reads the reference's vault, so call grant.CheckShared first. If a lease role is the cause, the
+// error wraps errNoLease.
 func (r *readiness) isUsable(reference string) (bool, error) {
 	if ref, err := name.ParseLeaseReference(reference); err == nil {
 		r.need(policy.Lease, policy.LeaseRole(ref.Vault, ref.Role))
-		return r.checkLeaseRole(ref.Vault, ref.Role), nil
+		err := r.checkLeaseRole(ref.Vault, ref.Role)
+		return err == nil, err
 	}
 	if ref, err := name.ParseConnectReference(reference); err == nil {
 		u, ok := r.Store.Upstream(ref.Vault, ref.Name)
 		r.need(policy.Connect, grant.UpstreamResource(u))
-		return ok && (u.Secret == "" || grant.HasValue(r.Store, u.Vault, u.Secret)) &&
-			(u.LeaseRole == "" || r.checkLeaseRole(u.Vault, u.LeaseRole)), nil
+		if ok && u.LeaseRole != "" {
+			if err := r.checkLeaseRole(u.Vault, u.LeaseRole); err != nil {
+				return false, err
+			}
+		}
+		return ok && (u.Secret == "" || grant.HasValue(r.Store, u.Vault, u.Secret)), nil
 	}
 	parsed, err := name.ParseGrant(reference)
 	if err != nil {
@@ -187,14 +195,18 @@ func (r *readiness) isUsable(reference string) (bool, error) {
 	return len(fields) > 0 && conflict == nil, nil
 }
 
-// checkLeaseRole reports whether the cluster's state allows a lease of a role. It sets r.failing if
-// the role's last lease failed at the database server.
-func (r *readiness) checkLeaseRole(vault, roleName string) bool {
+// checkLeaseRole returns an error that wraps errNoLease if the cluster's state allows no lease of a
+// role. It sets r.failing if the role's last lease failed at the database server, unless
+// checkLeases has reported that to the caller.
+func (r *readiness) checkLeaseRole(vault, roleName string) error {
 	role, _ := r.Store.LeaseRole(vault, roleName)
-	if why := r.Leases.LastFailure(role); why != "" {
+	if why := r.lastLeaseFailure(role); why != "" && !r.leaseVaults.Has(vault) {
 		r.failing, r.failure = vault+"/"+roleName, why
 	}
-	return grant.WhyNoLease(r.Store, vault, roleName) == ""
+	if why := grant.WhyNoLease(r.Store, vault, roleName); why != "" {
+		return fmt.Errorf("%w: %s", errNoLease, why)
+	}
+	return nil
 }
 
 // maxFieldBytes limits the memory of survey.fields.

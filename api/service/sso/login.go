@@ -6,6 +6,7 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/hizo/hizo/api/apierror"
@@ -221,6 +222,10 @@ func (s *Service) LoginDevice(
 		return &hizov1.LoginDeviceResponse{WaitMs: max(1, again-s.gate.ClusterTime())}, nil
 	}
 	login, err := c.logIn(ctx, person, ttl)
+	// After any other error, such as overload, the client can retry with the same approval.
+	if err == nil || slices.Contains([]string{hizov1.ReasonUnauthenticated, hizov1.ReasonUsed}, apierror.From(err).Reason) {
+		s.logins.EndDevice(person)
+	}
 	return &hizov1.LoginDeviceResponse{Login: login}, err
 }
 

@@ -3,6 +3,7 @@ package vault
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -49,14 +50,14 @@ func (s *Service) Delegate(ctx context.Context, req *hizov1.DelegateRequest) (*h
 		if err := checkPublisher(a, vault); err != nil {
 			return nil, err
 		}
-		if !delegated || len(req.GetDisallow()) > 0 {
+		if out.Warnings = nil; !delegated || len(req.GetDisallow()) > 0 {
 			after := outbound.Allowlist{Vault: vault, Entries: d.Allow}
-			if err := s.checkSettings(ctx, a.Store, before, after); err != nil {
+			if out.Warnings, err = checkSettings(ctx, vault, s.destinations(a.Store, vault), before, after); err != nil {
 				return nil, err
 			}
 		}
-		if out.Warnings = nil; !delegated {
-			out.Warnings = loginWarning(a.Store, vault)
+		if !delegated {
+			out.Warnings = append(out.Warnings, loginWarning(a.Store, vault)...)
 		}
 		call.Detail = fmt.Sprintf("quota %d%%, allow %s", d.Quota, request.Truncate(fmt.Sprint(d.Allow), fsm.MaxName))
 		d.MAC, err = a.MAC(d)
@@ -123,33 +124,73 @@ func checkPublisher(a *gate.Attempt, vault string) error {
 // would break them.
 const maxNamedSettings = 10
 
+// allowlist is the part of outbound.Allowlist that checkSettings uses.
+type allowlist interface {
+	Check(ctx context.Context, destinations ...string) error
+}
+
 // checkSettings rejects an allowlist change if one of the vault's settings needs a destination that
-// `before` allows and `after` does not.
-func (s *Service) checkSettings(ctx context.Context, store *fsm.Store, before, after outbound.Allowlist) error {
+// `before` allows and `after` is not known to allow. `needed` is the result of destinations.
+//
+// If a failed DNS lookup leaves it unknown whether `before` allows a destination, checkSettings
+// returns a warning instead, so that an administrator can remove an entry during a DNS outage.
+func checkSettings(
+	ctx context.Context, vault string, needed map[string][]string, before, after allowlist,
+) (warnings []string, _ error) {
 	ctx, cancel := context.WithTimeout(ctx, grant.LookupTimeout)
 	defer cancel()
-	needed := s.destinations(store, after.Vault)
-	var missing, broken []string
+	var missing, broken, unresolved, unchecked []string
+	verb := "would break"
 	for _, d := range slices.Sorted(maps.Keys(needed)) {
 		// Skip a destination that does not parse as an allowlist entry. It is not a valid address,
 		// so the setting has never worked.
 		entry, err := outbound.ParseEntry(d)
-		if err == nil && before.Check(ctx, d) == nil && after.Check(ctx, d) != nil {
+		if err != nil {
+			continue
+		}
+		afterErr := after.Check(ctx, d)
+		if afterErr == nil {
+			continue
+		}
+		if err := before.Check(ctx, d); err == nil {
 			missing, broken = append(missing, entry), append(broken, needed[d]...)
+			if !isNotAllowed(afterErr) {
+				verb = "cannot be checked because a DNS lookup failed, and may break"
+			}
+		} else if !isNotAllowed(err) {
+			unresolved, unchecked = append(unresolved, entry), append(unchecked, needed[d]...)
 		}
 	}
-	if missing == nil {
-		return nil
+	if missing != nil {
+		return nil, apierror.Conflict("this allowlist %s %s: change or delete them first, or run %s",
+			verb, listSettings(broken), allowCommand(vault, missing))
 	}
-	slices.Sort(missing)
-	missing = slices.Compact(missing)
-	slices.Sort(broken)
-	if broken = slices.Compact(broken); len(broken) > maxNamedSettings {
-		broken = append(broken[:maxNamedSettings], fmt.Sprintf("and %d more", len(broken)-maxNamedSettings))
+	if unresolved != nil {
+		warnings = append(warnings, fmt.Sprintf("a DNS lookup failed, so it is unknown whether this change breaks %s: "+
+			"to keep them working, run %s", listSettings(unchecked), allowCommand(vault, unresolved)))
 	}
-	return apierror.Conflict("this allowlist would break %s: change or delete them first, or run "+
-		"`hizo vault delegate %s --allow %s`", strings.Join(broken, ", "), after.Vault,
-		request.Truncate(strings.Join(missing, " --allow "), 4<<10))
+	return warnings, nil
+}
+
+func isNotAllowed(err error) bool {
+	_, ok := errors.AsType[*outbound.NotAllowedError](err)
+	return ok
+}
+
+// listSettings joins up to maxNamedSettings distinct names of settings.
+func listSettings(names []string) string {
+	slices.Sort(names)
+	if names = slices.Compact(names); len(names) > maxNamedSettings {
+		names = append(names[:maxNamedSettings], fmt.Sprintf("and %d more", len(names)-maxNamedSettings))
+	}
+	return strings.Join(names, ", ")
+}
+
+// allowCommand returns the command that adds entries to a vault's allowlist, in backquotes.
+func allowCommand(vault string, entries []string) string {
+	slices.Sort(entries)
+	return fmt.Sprintf("`hizo vault delegate %s --allow %s`", vault,
+		request.Truncate(strings.Join(slices.Compact(entries), " --allow "), 4<<10))
 }
 
 // destinations returns the destinations that a vault's allowlist must contain. It maps each
