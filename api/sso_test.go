@@ -20,13 +20,17 @@ type ssoFixture struct {
 	*apitest.Cluster
 	t     *testing.T
 	idp   *issuertest.Provider
+	full  atomic.Bool  // see fullDisks
 	ahead atomic.Int64 // offset of the servers' clock, advanced to skip poll intervals
 }
 
 func newSSOFixture(t *testing.T) *ssoFixture {
 	w := &ssoFixture{t: t, idp: issuertest.NewProvider(t)}
 	w.idp.Now = func() time.Time { return time.Now().Add(time.Duration(w.ahead.Load())) }
-	w.Cluster = apitest.Start(t, apitest.Options{Configure: func(c *api.Config) { c.Clock = w.idp.Now }})
+	w.Cluster = apitest.Start(t, apitest.Options{
+		Configure: func(c *api.Config) { c.Clock = w.idp.Now },
+		Wrap:      func(_ string, n api.Node) api.Node { return fullDisks{n, &w.full} },
+	})
 	must(w.Engineer.SSO().PutProvider(t.Context(), w.settings()))
 	return w
 }
@@ -209,7 +213,11 @@ func TestSSOTicketOutlivesTheLeaderAndGivesOneToken(t *testing.T) {
 	w.User("bob")
 	must(w.login("b", w.link(w.Engineer, "bob", true)))
 	used, open := must(w.begin("")), must(w.begin(""))
-	must(w.approve(used, "b"))
+	w.full.Store(true)
+	w.rejected(hizov1.ReasonDiskFull, errorOf(w.approve(used, "b")))
+	w.full.Store(false)
+	must(w.approve(used, "the provider is not asked again"))
+	w.rejected("ended already", errorOf(w.approve(used, "b")))
 	w.Kill(w.Leader())
 	w.idp.Posts()
 	if who, asked := must(w.approve(open, "b")).GetPrincipal(), len(w.idp.Posts()); who != "user/bob" || asked != 1 {

@@ -172,7 +172,8 @@ func (s *survey) checkLeaseRoles(vaults gate.Vaults) {
 			if why := s.lastLeaseFailure(role); why != "" {
 				name := role.Vault + "/" + role.Name
 				s.add(hizov1.LeaseRoleFailing.Failure(name, "The last lease could not be issued: "+why+
-					". After the repair, repeat `hizo lease role put`, which tests the role.", "hizo lease role show "+name))
+					". After the repair, repeat `hizo lease role put`, which tests the role.",
+					"hizo lease role show "+name))
 			}
 		}
 	}

@@ -6,7 +6,6 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
-	"slices"
 	"time"
 
 	"github.com/hizo/hizo/api/apierror"
@@ -223,7 +222,7 @@ func (s *Service) LoginDevice(
 	}
 	login, err := c.logIn(ctx, person, ttl)
 	// After any other error, such as overload, the client can retry with the same approval.
-	if err == nil || slices.Contains([]string{hizov1.ReasonUnauthenticated, hizov1.ReasonUsed}, apierror.From(err).Reason) {
+	if e := apierror.From(err); e == nil || e.Reason == hizov1.ReasonUnauthenticated || e.Reason == hizov1.ReasonUsed {
 		s.logins.EndDevice(person)
 	}
 	return &hizov1.LoginDeviceResponse{Login: login}, err
