@@ -221,6 +221,10 @@ func (s *Service) LoginDevice(
 		return &hizov1.LoginDeviceResponse{WaitMs: max(1, again-s.gate.ClusterTime())}, nil
 	}
 	login, err := c.logIn(ctx, person, ttl)
+	// After any other error, such as overload, the client can retry with the same approval.
+	if e := apierror.From(err); e == nil || e.Reason == hizov1.ReasonUnauthenticated || e.Reason == hizov1.ReasonUsed {
+		s.logins.EndDevice(person)
+	}
 	return &hizov1.LoginDeviceResponse{Login: login}, err
 }
 
