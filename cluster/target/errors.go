@@ -33,6 +33,9 @@ func (s Step) Transient(err error, format string, args ...any) error {
 	return &Error{Kind: s.Kind, Step: s.Name, Message: fmt.Sprintf(format, args...), Err: err}
 }
 
+// errNotConnected marks a call that ended while it waited for the server to accept a TCP connection.
+var errNotConnected = errors.New("no TCP connection")
+
 // NetworkError describes a failed connection. It quotes the text of err only if err is a dial
 // error, because other errors could contain transferred data.
 func (s Step) NetworkError(ctx context.Context, a Address, err error) error {
@@ -42,8 +45,11 @@ func (s Step) NetworkError(ctx context.Context, a Address, err error) error {
 		invalid x509.CertificateInvalidError
 		cert    *tls.CertificateVerificationError
 		op      *net.OpError
+		dns     *net.DNSError
 	)
 	switch {
+	case ctx.Err() != nil && errors.As(err, &op) && op.Op == "dial" && !errors.As(err, &dns):
+		return s.Transient(errors.Join(ctx.Err(), errNotConnected), "%s does not respond in time", a)
 	case ctx.Err() != nil:
 		return s.Transient(ctx.Err(), "%s does not respond in time", a)
 	case errors.Is(err, outbound.ErrTooLarge):

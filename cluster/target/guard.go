@@ -57,18 +57,38 @@ func (g Guard) check(ctx context.Context, a netip.Addr) error {
 	if g.Cluster == nil {
 		return nil
 	}
-	for _, host := range g.Cluster() {
-		for _, m := range resolveMember(ctx, host, outbound.Lookup) {
-			if m.Unmap() == a {
-				return fmt.Errorf("%w: %s is a member of the cluster", errBlocked, a)
-			}
-		}
+	hosts := g.Cluster()
+	members := make([][]netip.Addr, len(hosts))
+	var lookups sync.WaitGroup
+	for i, host := range hosts {
+		lookups.Go(func() { members[i] = resolveMember(ctx, host, outbound.Lookup) })
+	}
+	lookups.Wait()
+	if slices.ContainsFunc(slices.Concat(members...), func(m netip.Addr) bool { return m.Unmap() == a }) {
+		return fmt.Errorf("%w: %s is a member of the cluster", errBlocked, a)
 	}
 	return nil
 }
 
 // memberAddrs holds the last IP addresses of each member, by host name.
 var memberAddrs sync.Map
+
+// WatchMembers resolves the members' hosts every 10 s until ctx is done. Every node must run it, so
+// that its guards know recent addresses if it becomes the leader while DNS fails.
+func WatchMembers(ctx context.Context, hosts func() []string) {
+	for ctx.Err() == nil {
+		round, cancel := context.WithTimeout(ctx, 10*time.Second)
+		for _, host := range hosts() {
+			go func() {
+				if found, err := outbound.Lookup(round, host); err == nil {
+					memberAddrs.Store(host, found)
+				}
+			}()
+		}
+		<-round.Done()
+		cancel()
+	}
+}
 
 // resolveMember returns the IP addresses of a member's host. If DNS fails or takes over a second,
 // it returns the last known ones, so that a destination that needs no DNS stays reachable.

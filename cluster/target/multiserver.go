@@ -5,6 +5,7 @@ import (
 	"errors"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -17,6 +18,34 @@ const Patience = 5 * time.Second
 
 // ErrDown marks the error of a server that is unreachable, or that was skipped.
 var ErrDown = errors.New("the server does not respond")
+
+// ErrSkipped marks, in addition to ErrDown, a server that was skipped while it could be running.
+// That is every skipped server, except one that has not even accepted the TCP connection.
+var ErrSkipped = errors.New("the server is slow")
+
+// pass is the state of one call of the function that RetrySkipped runs.
+type pass struct {
+	patient bool // no server is optional
+	skipped atomic.Bool
+}
+
+type passKey struct{}
+
+// RetrySkipped runs f, which must reach every running server, and must be idempotent. If f fails
+// after VisitAll has skipped a slow server, it runs again, and VisitAll treats no server as
+// optional. So a slow server does not delay the others for long, and still gets its turn.
+func RetrySkipped(ctx context.Context, f func(context.Context) error) error {
+	var first pass
+	err := f(context.WithValue(ctx, passKey{}, &first))
+	if err == nil || !first.skipped.Load() || ctx.Err() != nil {
+		return err
+	}
+	again := f(context.WithValue(ctx, passKey{}, &pass{patient: true}))
+	if errors.Is(err, ErrPartial) {
+		return Annotate(again, ErrPartial, "")
+	}
+	return again
+}
 
 // VisitAll calls `visit` concurrently for each address, and returns the errors in the same order.
 // A call invokes `enough` once the caller could proceed without the other servers. Calls that take
@@ -31,6 +60,10 @@ func (s Step) VisitAll(
 	ctx context.Context, all []Address, optional int, patience time.Duration,
 	visit func(ctx context.Context, i int, enough func()) error,
 ) []error {
+	p, _ := ctx.Value(passKey{}).(*pass)
+	if p != nil && p.patient {
+		optional = 0
+	}
 	late, limit := newLimit(ctx)
 	early, skipOptional := context.WithCancel(late)
 	start := time.Now()
@@ -49,6 +82,9 @@ func (s Step) VisitAll(
 		visits.Go(func() {
 			defer limit()
 			errs[i] = s.visitUntil(ctx, skip, a, func(ctx context.Context) error { return visit(ctx, i, enough) })
+			if p != nil && i < optional && errors.Is(errs[i], ErrSkipped) {
+				p.skipped.Store(true)
+			}
 		})
 	}
 	visits.Wait()
@@ -102,15 +138,20 @@ func newLimit(ctx context.Context) (_ context.Context, start func()) {
 	return limit, sync.OnceFunc(func() { time.AfterFunc(timeLeft(ctx)*2/3, cancel) })
 }
 
-// visitUntil calls f. If `skip` is done before f returns, it cancels f and returns ErrDown.
+// visitUntil calls f. If `skip` is done before f returns, it cancels f and returns ErrDown. See
+// also ErrSkipped.
 func (s Step) visitUntil(ctx, skip context.Context, a Address, f func(context.Context) error) error {
 	ctx, cancel := context.WithCancel(ctx)
 	stop := context.AfterFunc(skip, cancel)
 	err := Recover(s.Kind, func() error { return f(ctx) })
-	if !stop() {
-		return s.Transient(ErrDown, "%s does not respond in time", a)
+	if stop() {
+		return err
 	}
-	return err
+	mark := ErrDown
+	if !errors.Is(err, errNotConnected) {
+		mark = errors.Join(ErrDown, ErrSkipped)
+	}
+	return s.Transient(mark, "%s does not respond in time", a)
 }
 
 // timeLeft returns the time until the deadline of ctx, or 30 s if there is none.

@@ -3,6 +3,7 @@ package target
 import (
 	"context"
 	"errors"
+	"net"
 	"slices"
 	"testing"
 	"testing/synctest"
@@ -63,5 +64,47 @@ func TestSlowServersAreNotDown(t *testing.T) {
 				}
 			})
 		}
+	}
+}
+
+// A slow server is visited again, and only one that accepts no connection counts as merely down.
+func TestRetrySkipped(t *testing.T) {
+	for name, c := range map[string]struct {
+		login         time.Duration
+		canceled      error // what the driver returns if it is canceled
+		passes        int
+		down, skipped bool
+	}{
+		"fast":        {time.Second, nil, 1, false, false},
+		"slow":        {8 * time.Second, context.Canceled, 2, false, false},
+		"slow DNS":    {8 * time.Second, &net.OpError{Op: "dial", Err: &net.DNSError{}}, 2, false, false},
+		"hung":        {time.Hour, &net.OpError{Op: "read"}, 2, true, true},
+		"powered off": {time.Hour, &net.OpError{Op: "dial", Err: context.Canceled}, 1, true, false},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+			defer cancel()
+			visit := func(ctx context.Context, i int, enough func()) error {
+				if i == 0 {
+					enough()
+					return nil
+				}
+				select {
+				case <-time.After(c.login):
+					return nil
+				case <-ctx.Done():
+					return Step{}.NetworkError(ctx, Address{}, c.canceled)
+				}
+			}
+			passes := 0
+			err := RetrySkipped(ctx, func(ctx context.Context) error {
+				passes++
+				return Step{}.VisitAll(ctx, make([]Address, 2), 2, Patience, visit)[1]
+			})
+			if passes != c.passes || errors.Is(err, ErrDown) != c.down || errors.Is(err, ErrSkipped) != c.skipped ||
+				ctx.Err() != nil {
+				t.Errorf("%s: %v after %d passes; context: %v", name, err, passes, ctx.Err())
+			}
+		})
 	}
 }

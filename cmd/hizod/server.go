@@ -21,6 +21,7 @@ import (
 	"github.com/hizo/hizo/api"
 	"github.com/hizo/hizo/api/bootstrap"
 	"github.com/hizo/hizo/cluster"
+	"github.com/hizo/hizo/cluster/target"
 	"github.com/hizo/hizo/cmd/hizod/internal/config"
 	"github.com/hizo/hizo/cmd/hizod/internal/reload"
 	"github.com/hizo/hizo/cmd/internal/about"
@@ -168,6 +169,7 @@ func serve(ctx context.Context, cfg *config.Config, log *slog.Logger, settings *
 	watch.Attach(node, metrics)
 	running, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
+	go target.WatchMembers(running, func() []string { return memberHosts(directory) })
 	listener, err := listenClients(cfg, log, node, mux)
 	if err != nil {
 		return err

@@ -107,6 +107,9 @@ func IsLocal(ip netip.Addr) bool {
 type NotAllowedError struct {
 	Vault   string
 	Missing []string // results of ParseEntry; empty if no entry could allow the destination
+	// Unresolved means that DNS failed for the Missing hosts, so a retry may succeed. It is false
+	// for a host that does not exist, so that a team cannot find out which names do.
+	Unresolved bool
 }
 
 // Error returns a message that includes the CLI command for adding the missing entries to the
@@ -115,14 +118,25 @@ func (e *NotAllowedError) Error() string {
 	if len(e.Missing) == 0 {
 		return "the allowlist of vault " + e.Vault + " allows only valid host names, addresses and commands"
 	}
-	return fmt.Sprintf("the allowlist of vault %s lacks %s: ask a cluster-wide SecurityEngineer for "+
-		"`hizo vault delegate %[1]s --allow %[3]s`", e.Vault, strings.Join(e.Missing, ", "),
+	hosts := strings.Join(e.Missing, ", ")
+	ask := fmt.Sprintf("ask a cluster-wide SecurityEngineer for `hizo vault delegate %s --allow %s`", e.Vault,
 		strings.Join(e.Missing, " --allow "))
+	if e.Unresolved {
+		return fmt.Sprintf("the DNS lookup for %s failed, so the allowlist of vault %s cannot be checked: retry, or %s",
+			hosts, e.Vault, ask)
+	}
+	return fmt.Sprintf("the allowlist of vault %s lacks %s: %s", e.Vault, hosts, ask)
 }
 
-func (l Allowlist) lacks(destination string) error {
+// IsUnresolved reports whether err is a *NotAllowedError that a DNS failure has caused.
+func IsUnresolved(err error) bool {
+	e, ok := errors.AsType[*NotAllowedError](err)
+	return ok && e.Unresolved
+}
+
+func (l Allowlist) lacks(destination string) *NotAllowedError {
 	if entry, err := ParseEntry(destination); err == nil {
-		return &NotAllowedError{l.Vault, []string{entry}}
+		return &NotAllowedError{Vault: l.Vault, Missing: []string{entry}}
 	}
 	return &NotAllowedError{Vault: l.Vault}
 }
@@ -175,41 +189,52 @@ func (l Allowlist) mayAllow(address string) bool {
 // resolve looks up the host of address (HOST:PORT), and returns the first IP address that the list
 // allows, in the form IP:PORT.
 func (l Allowlist) resolve(ctx context.Context, address string) (string, error) {
+	denied := l.lacks(address)
 	if host, port, err := net.SplitHostPort(address); err == nil && l.mayAllow(address) {
-		for _, ip := range lookup(ctx, host) {
+		found, err := lookup(ctx, host)
+		denied.Unresolved = err != nil && denied.Missing != nil // the text of err names the name server
+		for _, ip := range found {
 			if l.checkIP(address, ip) == nil {
 				return net.JoinHostPort(ip.Unmap().String(), port), nil
 			}
 		}
 	}
-	return "", l.lacks(address)
+	return "", denied
 }
 
 // Check returns nil if the list allows all destinations, and a *NotAllowedError otherwise. Each
 // destination is HOST:PORT, command:NAME or audience:NAME. If a host is not listed by name, Check
 // resolves it, with a timeout of 3 s. DNS results can change, so Dial checks each connection again.
 func (l Allowlist) Check(ctx context.Context, destinations ...string) error {
-	var missing []string
+	var missing, unresolved []string
 	for _, d := range destinations {
 		if l.Unrestricted || l.has(d) {
 			continue
 		}
+		list := &missing
 		if isNetworkEntry(d) {
 			if _, err := l.resolve(ctx, d); err == nil {
 				continue
+			} else if IsUnresolved(err) {
+				list = &unresolved
 			}
 		}
 		entry, err := ParseEntry(d)
 		if err != nil {
 			return &NotAllowedError{Vault: l.Vault}
 		}
-		missing = append(missing, entry)
+		*list = append(*list, entry)
 	}
+	denied := &NotAllowedError{Vault: l.Vault, Missing: missing}
 	if missing == nil {
+		denied.Missing, denied.Unresolved = unresolved, true
+	}
+	if denied.Missing == nil {
 		return nil
 	}
-	slices.Sort(missing)
-	return &NotAllowedError{l.Vault, slices.Compact(missing)}
+	slices.Sort(denied.Missing)
+	denied.Missing = slices.Compact(denied.Missing)
+	return denied
 }
 
 type allowlistKey struct{}

@@ -77,3 +77,31 @@ func TestDialEnforcesAllowlist(t *testing.T) {
 		}
 	}
 }
+
+// A DNS failure is reported as such, but a missing name looks like one with an unlisted address.
+func TestAllowlistTellsDNSFailureFromDenial(t *testing.T) {
+	setDNS(t, map[string]string{"db.example.": "192.0.2.1"})
+	proxy, _ := startProxy(t, established, "")
+	setProxies(t, "HTTPS_PROXY", proxy)
+	list := Allowlist{Vault: "a", Entries: []string{"10.0.0.0/8"}}
+	expect := func(address, want string, unresolved bool) {
+		t.Helper()
+		_, dialed := Dial(WithAllowlist(t.Context(), list), HTTPS, address)
+		for _, err := range []error{dialed, list.Check(t.Context(), address)} {
+			if err == nil || IsUnresolved(err) != unresolved || !strings.Contains(err.Error(), want) ||
+				!strings.Contains(err.Error(), "--allow "+address) || strings.Contains(err.Error(), "internal") {
+				t.Errorf("%s: got %v, want %q", address, err, want)
+			}
+		}
+	}
+	expect("db.example:443", "lacks", false)
+	expect("missing.example:443", "lacks", false)
+	net.DefaultResolver = &net.Resolver{PreferGo: true, Dial: func(context.Context, string, string) (net.Conn, error) {
+		return nil, errors.New("internal detail")
+	}}
+	expect("db.example:443", "DNS lookup", true)
+	expect("192.0.2.1:443", "lacks", false)
+	if err := list.Check(t.Context(), "db.example:443", "192.0.2.1:443"); err == nil || IsUnresolved(err) {
+		t.Errorf("a DNS failure hides a denial: %v", err)
+	}
+}

@@ -160,7 +160,8 @@ func dial(
 		}
 	}
 	if host, _, _ := net.SplitHostPort(to); !unchecked { // For has parsed the address
-		for _, ip := range lookup(ctx, host) {
+		found, _ := lookup(ctx, host) // see Guarded for names that do not resolve
+		for _, ip := range found {
 			if err := check(ctx, ip.Unmap()); err != nil {
 				return fail(err)
 			}
@@ -189,12 +190,15 @@ func KeepName(_ context.Context, host string) ([]string, error) { return []strin
 // proxy, queries for external names may hang.
 const lookupTimeout = 3 * time.Second
 
-// lookup returns the IP addresses of a host, or none if the lookup fails.
-func lookup(ctx context.Context, host string) []netip.Addr {
+// lookup returns the IP addresses of a host. A host that does not exist has none, which is no error.
+func lookup(ctx context.Context, host string) ([]netip.Addr, error) {
 	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
 	defer cancel()
-	found, _ := Lookup(ctx, host)
-	return found
+	found, err := Lookup(ctx, host)
+	if dns, ok := errors.AsType[*net.DNSError](err); ok && dns.IsNotFound {
+		return nil, nil
+	}
+	return found, err
 }
 
 // Guarded returns a DialFunc like Dial that connects only to IP addresses for which check returns

@@ -82,7 +82,10 @@ func TestLostQueriesAreHedged(t *testing.T) {
 	old := net.DefaultResolver
 	defer func() { net.DefaultResolver = old }()
 	for name, resolve := range map[string]func(context.Context) []netip.Addr{
-		"Lookup": func(ctx context.Context) []netip.Addr { return lookup(ctx, "db.example.") },
+		"Lookup": func(ctx context.Context) []netip.Addr {
+			found, _ := lookup(ctx, "db.example.")
+			return found
+		},
 		"Dial": func(ctx context.Context) (checked []netip.Addr) {
 			_, _ = Guarded(func(_ context.Context, ip netip.Addr) error {
 				checked = append(checked, ip)

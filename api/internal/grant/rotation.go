@@ -8,6 +8,7 @@ import (
 
 	"github.com/hizo/hizo/api/apierror"
 	"github.com/hizo/hizo/api/gate"
+	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/internal/request"
 	"github.com/hizo/hizo/api/name"
 	"github.com/hizo/hizo/api/policy"
@@ -54,8 +55,8 @@ func ParseAdmin(vault, admin string) (name.Resource, error) {
 }
 
 // CheckAllowlist checks that a delegated (team-managed) vault has all the destinations on its
-// allowlist, and returns a denial otherwise. It returns nil for a vault that is not delegated. See
-// outbound.Allowlist.Check.
+// allowlist, and returns a denial otherwise. It returns nil for a vault that is not delegated. A
+// DNS failure is an outage, not a denial. See outbound.Allowlist.Check.
 func CheckAllowlist(ctx context.Context, a *gate.Attempt, vault string, destinations ...string) error {
 	d, delegated, err := a.FindDelegation(vault)
 	if err != nil || !delegated {
@@ -72,7 +73,10 @@ func CheckAllowlist(ctx context.Context, a *gate.Attempt, vault string, destinat
 	}
 	ctx, cancel := context.WithTimeout(ctx, LookupTimeout)
 	defer cancel()
-	if err := (outbound.Allowlist{Vault: vault, Entries: d.Allow}).Check(ctx, destinations...); err != nil {
+	err = outbound.Allowlist{Vault: vault, Entries: d.Allow}.Check(ctx, destinations...)
+	if outbound.IsUnresolved(err) {
+		return apierror.Newf(hizov1.ReasonTarget, "%v", err)
+	} else if err != nil {
 		return gate.Deny("%v", err)
 	}
 	return nil

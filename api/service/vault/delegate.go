@@ -134,7 +134,12 @@ func (s *Service) checkSettings(ctx context.Context, store *fsm.Store, before, a
 		// Skip a destination that does not parse as an allowlist entry. It is not a valid address,
 		// so the setting has never worked.
 		entry, err := outbound.ParseEntry(d)
-		if err == nil && before.Check(ctx, d) == nil && after.Check(ctx, d) != nil {
+		if err != nil || before.Check(ctx, d) != nil {
+			continue
+		}
+		if err := after.Check(ctx, d); outbound.IsUnresolved(err) {
+			return apierror.Newf(hizov1.ReasonTarget, "%s: %v", needed[d][0], err)
+		} else if err != nil {
 			missing, broken = append(missing, entry), append(broken, needed[d]...)
 		}
 	}

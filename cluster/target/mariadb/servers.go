@@ -26,12 +26,15 @@ type serverOptions struct {
 	hosts    []target.Address // servers that may be the primary; only the primary has to be reachable
 	verifyAt []target.Address // additional servers that must be reachable
 	replica  bool             // allow changes at a server that is itself a replica
+	// if set, runs on each server right after the login, without waiting for the other servers
+	afterLogin func(context.Context, *server)
 }
 
 func readServerOptions(o *target.Options) serverOptions {
 	like := o.Address(3306)
 	return serverOptions{
-		o.Addresses("host", like), o.Addresses("verify_at", like), o.Choice("replica", "no", "yes") == "yes",
+		hosts: o.Addresses("host", like), verifyAt: o.Addresses("verify_at", like),
+		replica: o.Choice("replica", "no", "yes") == "yes",
 	}
 }
 
@@ -146,6 +149,9 @@ func (m serverOptions) connect(
 		if err == nil {
 			g.servers[i].session = session
 			err = g.servers[i].readState(ctx)
+		}
+		if err == nil && m.afterLogin != nil {
+			m.afterLogin(ctx, g.servers[i])
 		}
 		if i < len(m.hosts) && err == nil && m.checkWritable(g.servers[i]) == nil {
 			enough()

@@ -67,6 +67,9 @@ func (t users) beginUserCall(ctx context.Context, u target.User, name string) (*
 		return nil, nil, err
 	}
 	c.account.user = u.Name
+	if name == "drop" && len(c.hosts)+len(c.verifyAt) > 1 {
+		c.afterLogin = c.lockOut
+	}
 	return c, c.connect(ctx, c.Step, c.Admin, c.SessionName(), true), nil
 }
 
@@ -153,6 +156,19 @@ func (t users) Renew(ctx context.Context, u target.User) error {
 // the user may exist only on the former primary. On each replica, Drop waits until the user is gone
 // and kills the user's sessions. Drop returns an error if any configured server is unreachable.
 func (t users) Drop(ctx context.Context, u target.User) error {
+	return target.RetrySkipped(ctx, func(ctx context.Context) error { return t.dropEverywhere(ctx, u) })
+}
+
+// lockOut locks the account and kills its sessions on one server, so that a hung server does not
+// delay that. It ignores errors, because dropEverywhere repeats both steps.
+func (c *userCall) lockOut(ctx context.Context, s *server) {
+	if c.checkWritable(s) == nil && !s.replica && !s.required {
+		_ = s.exec(ctx, c.account.String(), "ALTER USER IF EXISTS "+c.account.quoted()+" ACCOUNT LOCK")
+	}
+	_, _ = s.killUser(ctx, c.User.Name)
+}
+
+func (t users) dropEverywhere(ctx context.Context, u target.User) error {
 	c, g, err := t.beginUserCall(ctx, u, "drop")
 	if err != nil {
 		return err

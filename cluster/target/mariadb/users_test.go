@@ -40,6 +40,12 @@ func TestMariaDBUsers(t *testing.T) {
 			}
 		}
 	})
+	for _, option := range []string{"host", "verify_at"} {
+		targettest.DropsBesideHungServer(t, mariadb.NewUsers(), target.User{
+			Name: "hizo_" + option, Password: targettest.Login("", "first")["password"],
+			Expires: time.Now().Add(time.Hour), Config: db.Config(), Admin: targettest.Login("maker", "maker-password"),
+		}, option, func() error { return db.Login("hizo_"+option, "first") })
+	}
 	targettest.Users(t, func(t *testing.T) targettest.UsersSubject {
 		return targettest.UsersSubject{
 			Kind: "mariadb", Users: mariadb.NewUsers(), Admin: targettest.Login("maker", "maker-password"),

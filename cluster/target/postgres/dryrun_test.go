@@ -1,11 +1,13 @@
 package postgres_test
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/google/uuid"
 	"github.com/jackc/pgx/v5/pgconn"
@@ -305,5 +307,44 @@ func TestPostgresWayBackAfterAChangeOfMode(t *testing.T) {
 	a.Config = targettest.With(a.Config, "mode", "alternating", "roles", named("$a,$b"))
 	if err := errors.Join(postgres.New().Fence(t.Context(), a), db.Login(named("$a"), "first")); err != nil {
 		t.Errorf("the old password is not back: %v", err)
+	}
+}
+
+// While a standby does not finish logins, neither Drop nor Retire leaves its sessions behind.
+func TestPostgresSlowStandby_Slow(t *testing.T) {
+	t.Parallel()
+	db, users := servertest.StartPostgres(t), postgres.NewUsers()
+	a, named := pgAttempt(t, db, "alternating", "GRANT pg_signal_backend TO $r")
+	a.Config = targettest.With(a.Config, "roles", named("$a,$b"), "disconnect", "yes")
+	pgApply(t, &a)
+	u := target.User{
+		Name: "reader", Password: a.Old["password"], Expires: inAnHour(), Config: db.Config(), Admin: a.Admin,
+	}
+	if err := users.Create(t.Context(), u); err != nil {
+		t.Fatal(err)
+	}
+	standby := db.StartStandby(t)
+	slow := servertest.StartProxy(t, standby.Port)
+	u.Config["host"] = fmt.Sprintf("%s,%[1]s:%d", servertest.Host, slow.Port)
+	a.Config["host"] = u.Config["host"]
+	for role, revoke := range map[string]func(context.Context) error{
+		u.Name:      func(ctx context.Context) error { return users.Drop(ctx, u) },
+		named("$a"): func(ctx context.Context) error { return postgres.New().Retire(ctx, a) },
+	} {
+		session, err := pgconn.Connect(t.Context(), standby.URL(role, "first", "postgres"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		slow.Freeze(0)
+		ctx, cancel := context.WithTimeout(t.Context(), 8*time.Second)
+		if err := revoke(ctx); err == nil || db.Login(role, "first") == nil {
+			t.Errorf("%s: got %v, want an error, and no more logins at the primary", role, err)
+		}
+		cancel()
+		slow.Thaw()
+		standby.CatchUp(t, db)
+		if err := revoke(t.Context()); err != nil || session.Ping(t.Context()) == nil {
+			t.Errorf("%s: the session at the standby survives: %v", role, err)
+		}
 	}
 }

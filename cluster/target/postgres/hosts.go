@@ -61,7 +61,8 @@ func addressesOf(servers []server) (all []target.Address) {
 type discovery struct {
 	target.Step
 	primaries, standbys []*session
-	errs                []error // errors from the servers that could not be connected to
+	failed              []server // servers that could not be connected to
+	errs                []error  // one error for each of them
 }
 
 // discover connects to the servers, and asks each whether it accepts writes, as libpq does for
@@ -91,7 +92,7 @@ func discover(
 			if p != nil { // the login succeeded just as the server was skipped
 				p.close()
 			}
-			found.errs = append(found.errs, err)
+			found.failed, found.errs = append(found.failed, servers[i]), append(found.errs, err)
 			continue
 		case slices.Contains(seen, p.started):
 			p.close()
@@ -104,6 +105,9 @@ func discover(
 	}
 	return found
 }
+
+// isDown reports whether err means that a server is down, and not just slow.
+func isDown(err error) bool { return errors.Is(err, errDown) && !errors.Is(err, target.ErrSkipped) }
 
 func (f discovery) close() {
 	for _, p := range slices.Concat(f.primaries, f.standbys) {

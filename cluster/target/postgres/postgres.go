@@ -220,10 +220,25 @@ func (rotator) Retire(ctx context.Context, a target.Attempt) error {
 	if err := c.awaitRejection(ctx, c.Old); err != nil || !c.disconnect {
 		return err
 	}
+	if err := s.disconnect(ctx, c.Old.Username); err != nil {
+		return err
+	}
+	return target.RetrySkipped(ctx, c.disconnectAtStandbys)
+}
+
+// disconnectAtStandbys terminates the old role's sessions on each standby that is not down.
+func (c *call) disconnectAtStandbys(ctx context.Context) error {
 	found := c.find(ctx, c.servers(), true, c.SessionName())
 	defer found.close()
-	for _, s := range append(found.standbys, s) {
+	for _, s := range found.standbys {
 		if err := s.disconnect(ctx, c.Old.Username); err != nil {
+			return err
+		}
+	}
+	for i, err := range found.errs {
+		// A server of "verify_at" can be a pooler, which does not have to accept the administrator.
+		if errors.Is(err, target.ErrSkipped) || errors.Is(err, target.ErrBusy) ||
+			!found.failed[i].required && !isDown(err) {
 			return err
 		}
 	}

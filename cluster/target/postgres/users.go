@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"crypto/rand"
-	"errors"
 
 	"github.com/hizo/hizo/cluster/target"
 )
@@ -136,6 +135,10 @@ func (users) Drop(ctx context.Context, u target.User) error {
 	if err := c.Begin("postgresql", "drop", u, err); err != nil {
 		return err
 	}
+	return target.RetrySkipped(ctx, c.dropEverywhere)
+}
+
+func (c *userCall) dropEverywhere(ctx context.Context) (err error) {
 	found := discover(ctx, c.Step, c.hosts, true, c.connect)
 	defer found.close()
 	if len(found.primaries) == 0 {
@@ -170,7 +173,7 @@ func (c *userCall) finishDrop(ctx context.Context, found discovery, holders []*s
 	for _, err := range found.errs {
 		// Ignore a server's error only if the server is down (so it has no sessions) and the role
 		// was found on another server. Otherwise the role or its sessions could be missed.
-		if !errors.Is(err, errDown) || holders == nil {
+		if !isDown(err) || holders == nil {
 			return err
 		}
 	}

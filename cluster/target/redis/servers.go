@@ -44,8 +44,10 @@ type serverOptions struct {
 	// name of the disabled ACL user whose key patterns store the discovered server addresses
 	listUser string
 	save     string
-	// the call can succeed without the other servers, so it waits only briefly for them
+	// once the primary has responded, wait only briefly for the other servers
 	needsOnlyPrimary bool
+	// if set, runs on each server right after the login, without waiting for the other servers
+	afterLogin func(context.Context, *node) error
 }
 
 func readServerOptions(o *target.Options) serverOptions {
@@ -146,6 +148,9 @@ func (r serverOptions) connect(ctx context.Context, s target.Step, admin target.
 				enough() // leave time for the servers of the earlier rounds
 			}
 			servers[i], err = r.visit(ctx, s, all[i], found, target.AdminLogin(admin))
+			if err == nil && r.afterLogin != nil {
+				err = r.afterLogin(ctx, servers[i])
+			}
 			if err == nil && servers[i].primary {
 				enough()
 			}

@@ -57,7 +57,14 @@ func beginUserCall(ctx context.Context, u target.User, name string) (*userCall, 
 	if err := c.Begin("redis", name, u, err); err != nil {
 		return nil, nil, err
 	}
-	c.needsOnlyPrimary = name == "create" || name == "renew"
+	c.needsOnlyPrimary = true
+	if name == "drop" {
+		// Revoke access at once. Drop repeats this after it has stopped any delayed Create.
+		c.afterLogin = func(ctx context.Context, s *node) error {
+			_, err := s.do(ctx, u.Name, "ACL", "DELUSER", u.Name)
+			return err
+		}
+	}
 	return c, c.connect(ctx, c.Step, u.Admin), nil
 }
 
@@ -119,6 +126,10 @@ func (users) Renew(ctx context.Context, u target.User) error {
 
 // Drop drops the user on all reachable servers. It returns an error if any server is unreachable.
 func (users) Drop(ctx context.Context, u target.User) error {
+	return target.RetrySkipped(ctx, func(ctx context.Context) error { return dropEverywhere(ctx, u) })
+}
+
+func dropEverywhere(ctx context.Context, u target.User) error {
 	c, g, err := beginUserCall(ctx, u, "drop")
 	if err != nil {
 		return err

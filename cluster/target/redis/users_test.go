@@ -16,6 +16,10 @@ func TestRedisUsers(t *testing.T) {
 	db.Do(t, "ACL", "SETUSER", "maker", "on", ">maker-password",
 		"+acl|getuser", "+acl|setuser", "+acl|deluser", "+acl|save", "+client|list", "+client|kill", "+client|setname")
 	db.Do(t, "ACL", "SAVE")
+	targettest.DropsBesideHungServer(t, redis.NewUsers(), target.User{
+		Name: "hizo_hung", Password: targettest.Login("", "first")["password"],
+		Config: targettest.With(db.Config(), "rules", "+ping"), Admin: targettest.Login("maker", "maker-password"),
+	}, "host", func() error { return db.Login("hizo_hung", "first") })
 	targettest.Users(t, func(t *testing.T) targettest.UsersSubject {
 		return targettest.UsersSubject{
 			Kind: "redis", Users: redis.NewUsers(), Admin: targettest.Login("maker", "maker-password"),

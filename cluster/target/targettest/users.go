@@ -4,6 +4,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
+	"net"
+	"strings"
+	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -355,4 +360,46 @@ func usersDown(t *testing.T, m *usersTest) {
 	m.works(t, "after the server's restart", u)
 	m.do(t, u, drop)
 	m.gone(t, "dropped", u)
+}
+
+// DropsBesideHungServer checks that Drop ends a user's access while it still waits for a hung server.
+// The `option` argument names the option that lists that server, and `login` logs in as the user.
+func DropsBesideHungServer(t *testing.T, users target.Users, u target.User, option string, login func() error) {
+	t.Helper()
+	if err := users.Create(t.Context(), u); err != nil || login() != nil {
+		t.Fatalf("the user cannot log in: %v", err)
+	}
+	hung, err := net.Listen("tcp4", servertest.Host+":0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer hung.Close()
+	u.Config = With(u.Config, option, strings.TrimPrefix(u.Config[option]+","+hung.Addr().String(), ","))
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	var dropping sync.WaitGroup
+	defer dropping.Wait()
+	defer cancel()
+	dropping.Go(func() {
+		if users.Drop(ctx, u) == nil {
+			t.Error("Drop ignores the hung server")
+		}
+	})
+	conn, err := hung.Accept()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Close()
+	var skipped atomic.Bool
+	go func() {
+		_, _ = io.Copy(io.Discard, conn) // returns when Drop disconnects
+		skipped.Store(true)
+	}()
+	for login() == nil && target.Pause(ctx) == nil {
+		if skipped.Load() {
+			break
+		}
+	}
+	if skipped.Load() {
+		t.Errorf("the user kept its access until Drop had skipped the server in option %s", option)
+	}
 }
