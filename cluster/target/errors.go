@@ -33,7 +33,7 @@ func (s Step) Transient(err error, format string, args ...any) error {
 	return &Error{Kind: s.Kind, Step: s.Name, Message: fmt.Sprintf(format, args...), Err: err}
 }
 
-// errNotConnected marks a call that ended while it waited for the server to accept a TCP connection.
+// errNotConnected marks a call that ended before the server accepted the TCP connection.
 var errNotConnected = errors.New("no TCP connection")
 
 // NetworkError describes a failed connection. It quotes the text of err only if err is a dial

@@ -40,13 +40,14 @@ func TestGuardAfterFailoverWhileDNSHangs(t *testing.T) {
 	_, _ = (&net.Resolver{PreferGo: true, Dial: offline}).LookupHost(t.Context(), "a.test.")
 	synctest.Test(t, func(t *testing.T) {
 		var joined, hangs atomic.Bool
-		net.DefaultResolver = &net.Resolver{PreferGo: true, Dial: func(context.Context, string, string) (net.Conn, error) {
+		dial := func(context.Context, string, string) (net.Conn, error) {
 			client, server := net.Pipe()
 			if !hangs.Load() {
 				go serveDNS(server)
 			}
 			return client, nil
-		}}
+		}
+		net.DefaultResolver = &net.Resolver{PreferGo: true, Dial: dial}
 		g := Guard{Cluster: func() []string {
 			if !joined.Load() {
 				return nil

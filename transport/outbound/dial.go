@@ -190,7 +190,7 @@ func KeepName(_ context.Context, host string) ([]string, error) { return []strin
 // proxy, queries for external names may hang.
 const lookupTimeout = 3 * time.Second
 
-// lookup returns the IP addresses of a host. A host that does not exist has none, which is no error.
+// lookup returns the IP addresses of a host. It returns no error if the host does not exist.
 func lookup(ctx context.Context, host string) ([]netip.Addr, error) {
 	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
 	defer cancel()

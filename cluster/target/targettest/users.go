@@ -362,7 +362,7 @@ func usersDown(t *testing.T, m *usersTest) {
 	m.gone(t, "dropped", u)
 }
 
-// DropsBesideHungServer checks that Drop ends a user's access while it still waits for a hung server.
+// DropsBesideHungServer checks that Drop ends a user's access while it waits for a hung server.
 // The `option` argument names the option that lists that server, and `login` logs in as the user.
 func DropsBesideHungServer(t *testing.T, users target.Users, u target.User, option string, login func() error) {
 	t.Helper()
