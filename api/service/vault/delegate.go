@@ -173,8 +173,8 @@ func checkSettings(
 }
 
 func isNotAllowed(err error) bool {
-	_, ok := errors.AsType[*outbound.NotAllowedError](err)
-	return ok
+	e, ok := errors.AsType[*outbound.NotAllowedError](err)
+	return ok && !e.Unresolved
 }
 
 // listSettings joins up to maxNamedSettings distinct names of settings.
