@@ -146,6 +146,14 @@ func (s failingSeal) Healthy(ctx context.Context) error {
 	return s.Seal.Healthy(ctx)
 }
 
+// CreateKey fails while the map contains "shares", so that no node can store a new share.
+func (s failingSeal) CreateKey(ctx context.Context, h seal.Handle) error {
+	if _, broken := s.broken.Load("shares"); broken {
+		return seal.ErrDevice
+	}
+	return s.Seal.CreateKey(ctx, h)
+}
+
 // The second half of this test follows the procedure "Replace a node whose disk is gone" in
 // docs/operate/membership.md.
 func TestOverviewNamesNodeFaultsWhileTheyLast_Slow(t *testing.T) {
@@ -206,11 +214,14 @@ func TestOverviewNamesNodeFaultsWhileTheyLast_Slow(t *testing.T) {
 	awaitItems(t, c)
 
 	const degraded = "cluster.no-fault-tolerance"
+	broken.Store("shares", true)
 	c.Kill(c.Nodes[2])
 	awaitItems(t, c, degraded, "node.unreachable:n3")
 	must(admin.Quarantine(ctx, &hizov1.QuarantineRequest{Node: "n3"}))
 	awaitItems(t, c, degraded, "node.quarantined:n3")
 	must(admin.Remove(ctx, &hizov1.RemoveRequest{Node: "n3"}))
+	awaitItems(t, c, degraded, "key.rotation-stuck:n3")
+	broken.Clear()
 	awaitItems(t, c, degraded)
 	replacement := c.Add()
 	replacement.ReportServices(func() *cluster.Services { return &cluster.Services{Web: true} })

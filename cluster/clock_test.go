@@ -146,4 +146,9 @@ func TestWrongClockYieldsToSealedVoters(t *testing.T) {
 	}
 	c.AwaitReady()
 	c.Must(record("afterwards"))
+
+	// The former leader reports its offset until its clock is corrected.
+	c.Await("the offset", func() bool { return !wrong.IsLeader() && wrong.Status().ClockSkew < -time.Hour })
+	clocks[wrong.ID].Advance(-2 * time.Hour)
+	c.Await("no offset", func() bool { return wrong.Status().ClockSkew.Abs() < time.Second })
 }

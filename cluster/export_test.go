@@ -184,3 +184,7 @@ func (n *Node) Reaches(id string) bool {
 	_, err := n.replica.CatchUp.FetchApplied(n.replica.Ctx, id)
 	return err == nil
 }
+
+// PretendQuorumLow makes this node lead as if a majority of the disks were below the reserve. The
+// node must have no Config.DiskReserve.
+func (n *Node) PretendQuorumLow() { n.quorumLow.Store(true) }

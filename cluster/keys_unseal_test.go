@@ -284,3 +284,31 @@ func audited(t *testing.T, n *clustertest.Node, match func(fsm.AuditRecord) bool
 	}
 	return false
 }
+
+// Every status request calls Progress, so it must not wait for a share that waits for a quorum.
+func TestUnsealProgressWithoutAQuorum(t *testing.T) {
+	t.Parallel()
+	c := clustertest.Start(t, clustertest.Options{})
+	n := c.Nodes[0]
+	c.Kill(c.Nodes[1])
+	c.Kill(c.Nodes[2])
+	n.DropKeys()
+	ctx, cancel := context.WithTimeout(t.Context(), clustertest.Patience)
+	defer cancel()
+	if _, err := n.Keys().SubmitShare(ctx, text(t, c.Shares[0])); err != nil {
+		t.Fatal(err)
+	}
+	last, result := text(t, c.Shares[1]), make(chan error, 1)
+	go func() {
+		_, err := n.Keys().SubmitShare(ctx, last)
+		result <- err
+	}()
+	c.Await("the last share", func() bool { return n.Keys().Progress().Have == 2 })
+	if ctx.Err() != nil {
+		t.Error("Progress waited until SubmitShare timed out")
+	}
+	cancel()
+	if <-result == nil {
+		t.Error("the node unsealed without a quorum")
+	}
+}

@@ -89,3 +89,28 @@ func TestReplace_Slow(t *testing.T) {
 		})
 	}
 }
+
+// A removal rotates the root key even if the disks are nearly full, and even if the other voters
+// have received new shares of the same root key since the member last held one.
+func TestRemovalAfterQuarantineRotatesTheRootKey(t *testing.T) {
+	t.Parallel()
+	c := clustertest.Start(t, clustertest.Options{})
+	gone := c.Nodes[slices.IndexFunc(c.Nodes, func(n *clustertest.Node) bool { return n != c.Leader() })]
+	before, _ := c.Leader().Store().Cluster()
+	c.Kill(gone)
+	quarantine, err := c.Leader().Membership().QuarantineBody(gone.ID, true)
+	if err != nil {
+		t.Fatal(err)
+	}
+	audit := fsm.Audit{Action: "remove", Resource: "node/" + gone.ID, Decision: fsm.Allowed}
+	c.Must(c.Leader().OwnCommand(&quarantine, audit))
+	c.Await("new shares", func() bool { return !slices.Contains(holders(c), gone.ID) })
+	for _, n := range c.Running() {
+		n.PretendQuorumLow()
+	}
+	c.Must(c.Leader().OwnCommand(&fsm.MemberRemove{ID: gone.ID}, audit))
+	c.Await("the root key to be rotated", func() bool {
+		cl, _ := c.Leader().Store().Cluster()
+		return cl.RootGeneration > before.RootGeneration
+	})
+}

@@ -132,7 +132,7 @@ func (n *Node) start() (err error) {
 	for _, loop := range []func(){
 		n.followState, n.followFiles, n.followLeadership, n.diskLoop, n.keys.RunUnsealLoop, n.keys.RunServingKeyLoop,
 		n.membership.RunAnnounceLoop, n.membership.RunLocateLoop, n.membership.Gossip.Run, n.runSealCheckLoop,
-		n.selfCheckLoop,
+		n.clock.RunOffsetLoop, n.selfCheckLoop,
 	} {
 		r.Background.Go(loop)
 	}

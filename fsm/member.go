@@ -286,6 +286,15 @@ func (b *MemberRemove) apply(t *tx) outcome {
 	}
 	t.del(ObjMember(b.ID))
 	t.putSigners()
+	// An approved member may have the root key, or a share of it from before it was quarantined or
+	// demoted. Record the rotation, so that it also happens if the member's name is reused.
+	if have.Approved && t.cluster().Deal != 0 {
+		t.updateKeyRotation(KeyRoot, func(k *KeyRotation) {
+			if k.Due == 0 {
+				k.Due = t.time
+			}
+		})
+	}
 	return signersChanged(t.cluster(), have)
 }
 

@@ -26,6 +26,7 @@ func (s *Store) MayUseReserve(cmd *Command) bool {
 		// These commands advance cluster time, unseal nodes and sign the audit log.
 		*Tick, *ClockJump, *ShareRelease, *Unsealed, *Recovered, *Checkpoint,
 		*DealPropose, *DealCommit, *DealAbort, *DealRetire,
+		*RootKeyRotate, // makes the share of a removed member useless
 		// archiving and pruning the audit log
 		*SinkAdvance, *SinkEnact, *ArchiveObject, *AuditPrune,
 		// Heartbeats keep running jobs registered as consumers, so that rotations still wait for

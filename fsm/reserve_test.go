@@ -18,7 +18,7 @@ import (
 func TestWhoMayUseTheReserve(t *testing.T) {
 	needSpace := strings.Fields(`Genesis SecretPut SecretRestore SecretPutOnce MetadataPut VaultCreate KeyAdd
 		Delegation Share UserPut RoleBinding WorkloadPut SecretIDPut Enroll EnrollmentPut Certificate PolicyPut
-		RootKeyRotate PipelinePut Injection Delivery Start IssuerPut ClaimBindingPut RotationSet RotationRun RotationBegin
+		PipelinePut Injection Delivery Start IssuerPut ClaimBindingPut RotationSet RotationRun RotationBegin
 		RotationReset ConsumerPut ConsumerAck ConsumerLeave LeaseRolePut LeaseCreate LeaseActivate
 		LeaseRenew KeySchedule KeyRotationBegin KeyRewrap KeyRetire KeyHoldersPropose KeyHoldersConfirm
 		KeyHoldersCommit KeyHoldersAbort MembershipSet LevelRaise Backup BackupVerified SSOProvider Upstream

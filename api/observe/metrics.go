@@ -133,7 +133,7 @@ func (g gauges) collectStatus(st cluster.Status) {
 	g.set("hizo_raft_last_index", "Last index in this node's log.", float64(st.LastIndex))
 	g.set("hizo_applied_index", "Last log index applied to this node's state.", float64(st.Applied))
 	g.set("hizo_clock_skew_seconds",
-		"Median offset of the voters' clocks from this node's clock, as last measured by the leader.",
+		"Median offset of the voters' clocks from this node's clock; measured only by current and former leaders.",
 		st.ClockSkew.Seconds())
 	g.set("hizo_share_threshold", "Nodes required to unseal another node; 0 if nodes hold no key shares.",
 		float64(st.Threshold))

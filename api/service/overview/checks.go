@@ -226,6 +226,13 @@ func (s *survey) checkKeys() error {
 				"hizo cluster schedule list").Since(k.Due))
 		}
 	}
+	deal, _ := s.Store.Deal(s.Cluster.Deal)
+	for _, id := range deal.Members {
+		if _, member := s.Store.Member(id); !member {
+			s.add(hizov1.KeyRotationStuck.Warning(id, "The node was removed, but its share is valid until the root key "+
+				"is rotated. If this persists, the leader's log says why.", "hizo cluster status"))
+		}
+	}
 	next, current := s.Store.KeyHolderSets()
 	if set := cmp.Or(next, current); set != nil && slices.Contains(set.Confirmed, 0) {
 		confirmed := slices.DeleteFunc(slices.Clone(set.Confirmed), func(at int64) bool { return at == 0 })

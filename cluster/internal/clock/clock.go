@@ -69,9 +69,19 @@ func NewMonitor(r *replica.Replica) *Monitor {
 }
 
 // Offset returns the median offset of the voters' clocks from the local clock at the last
-// comparison.
+// comparison that read a majority of the clocks.
 func (mon *Monitor) Offset() time.Duration {
 	return time.Duration(mon.offset.Load()) * time.Millisecond
+}
+
+// RunOffsetLoop repeats the comparison on a former leader while its Offset is large, so that Offset
+// shows when the clock has been corrected. It returns when the node closes.
+func (mon *Monitor) RunOffsetLoop() {
+	for range replica.Every(mon.replica.Ctx, time.Second) {
+		if mon.Offset().Abs() > MaxSkew/4 && !mon.replica.IsLeader() {
+			_, _ = mon.Compare(mon.replica.Ctx, nil) // a failure leaves Offset unchanged
+		}
+	}
 }
 
 // wallOffset returns the difference in milliseconds between the given wall clock time and the
@@ -233,13 +243,13 @@ func (mon *Monitor) Compare(ctx context.Context, state []byte) (Comparison, erro
 		c.readings = append(c.readings, a.reading)
 		c.offsets[a.reading.Node] = a.offset
 	}
-	mon.offset.Store(c.medianOffset())
 	if c.Confirmed() {
 		mon.confirmed.Store(setting)
 	}
 	if len(c.readings) < replica.Quorum(c.voters) {
 		return c, fmt.Errorf("%d of %d clocks could be read: %w", len(c.readings), c.voters, errors.Join(errs...))
 	}
+	mon.offset.Store(c.medianOffset())
 	return c, nil
 }
 

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/hizo/hizo/cluster/internal/replica"
@@ -19,6 +20,8 @@ const keyHolderShareTTL = 15 * time.Minute
 // keyHolderShares are the shares that key holders have entered at this node. They are kept only in
 // memory, and are never sent to other nodes.
 type keyHolderShares struct {
+	count atomic.Int32 // len(have), for readers that must not wait for mu
+
 	mu    sync.Mutex // guards the fields below; stays locked while the final share unseals the node
 	deal  shares.DealID
 	have  []shares.Share
@@ -34,6 +37,7 @@ func (o *keyHolderShares) clear() {
 func (o *keyHolderShares) drop() {
 	WipeShares(o.have)
 	o.have = nil
+	o.count.Store(0)
 }
 
 // UnsealProgress reports how many key holder shares this node has received, and how many it needs.
@@ -42,17 +46,15 @@ type UnsealProgress struct {
 	Done       bool // whether this node is unsealed
 }
 
-// Progress returns the progress of a manual unseal at this node.
+// Progress returns the progress of a manual unseal at this node. It does not wait for SubmitShare,
+// which blocks while the cluster has no quorum.
 func (km *Manager) Progress() UnsealProgress {
-	p := UnsealProgress{Done: !km.Sealed()}
+	p := UnsealProgress{Have: int(km.keyHolder.count.Load()), Done: !km.Sealed()}
 	if cl, ok := km.store.Cluster(); ok {
 		if deal, err := KeyHolderDeal(cl); err == nil {
 			p.Need = int(deal.Threshold)
 		}
 	}
-	km.keyHolder.mu.Lock()
-	defer km.keyHolder.mu.Unlock()
-	p.Have = len(km.keyHolder.have)
 	return p
 }
 
@@ -143,6 +145,7 @@ func (km *Manager) SubmitShare(ctx context.Context, text string) (UnsealProgress
 		}
 	} else {
 		o.have = append(o.have, share)
+		o.count.Add(1)
 	}
 	if len(o.have) < need {
 		return UnsealProgress{Have: len(o.have), Need: need}, nil

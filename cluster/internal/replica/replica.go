@@ -48,6 +48,7 @@ type Replica struct {
 	cancel     context.CancelCauseFunc
 	raftConfig *raft.Config
 	parallel   *ParallelLog // wrapper around Logs that Raft writes through
+	transport  *AppendGuard // nil before Start
 	metrics    *eventMetrics
 	started    atomic.Bool           // set once Raft is not nil
 	stalled    atomic.Pointer[error] // result of Stalled
@@ -87,12 +88,12 @@ func OpenOffline(cfg Config) (*Replica, error) {
 // Start starts Raft, the proposer and log compaction.
 func (r *Replica) Start() (err error) {
 	cfg := r.Config
-	trans := NewRaftTransport(cfg.Transport.Raft(), r.Snapshots.Newest, cfg.Logger)
+	r.transport = NewRaftTransport(cfg.Transport.Raft(), r.Snapshots.Newest, cfg.Logger)
 	r.parallel = NewParallelLog(retainedLog{Store: r.Logs, catchUp: r.CatchUp, snapshot: r.Snapshots.Newest}, cfg.Halt)
-	sender := r.parallel.WrapTransport(snapshotSender{trans, r.CatchUp})
+	sender := r.parallel.WrapTransport(snapshotSender{r.transport, r.CatchUp})
 	r.Raft, err = raft.NewRaft(r.raftConfig, r.Store, r.parallel, r.Logs, r.parallel.WrapSnapshots(r.Snapshots), sender)
 	if err != nil {
-		_ = trans.Close()
+		_ = r.transport.Close()
 		return fmt.Errorf("start raft: %w", err)
 	}
 	r.parallel.SetRaft(r.Raft)

@@ -70,7 +70,7 @@ func (r *Replica) openStorage() (_ *Replica, err error) {
 
 // blocksFailover reports whether this node leads voters that could elect another leader without it.
 func (r *Replica) blocksFailover() bool {
-	return r.started.Load() && r.IsLeader() && len(r.Voters()) >= 3
+	return r.started.Load() && r.IsLeader() && r.transport.othersHaveQuorum(r.Config.ID, r.Voters())
 }
 
 func closeOnError(c io.Closer, err *error) {
