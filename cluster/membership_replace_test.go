@@ -102,13 +102,13 @@ func TestRemovalAfterQuarantineRotatesTheRootKey(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	audit := fsm.Audit{Action: "remove", Resource: "node/" + gone.ID, Decision: fsm.Allowed}
-	c.Must(c.Leader().OwnCommand(&quarantine, audit))
+	audits := []fsm.Audit{{Action: "remove", Resource: "node/" + gone.ID, Decision: fsm.Allowed}}
+	c.Must(fsm.Command{Principal: "user/test", Body: &quarantine, Audits: audits})
 	c.Await("new shares", func() bool { return !slices.Contains(holders(c), gone.ID) })
-	for _, n := range c.Running() {
+	c.Must(fsm.Command{Principal: "user/test", Body: &fsm.MemberRemove{ID: gone.ID}, Audits: audits})
+	for _, n := range c.Running() { // only after the removal, because user/test is no administrator
 		n.PretendQuorumLow()
 	}
-	c.Must(c.Leader().OwnCommand(&fsm.MemberRemove{ID: gone.ID}, audit))
 	c.Await("the root key to be rotated", func() bool {
 		cl, _ := c.Leader().Store().Cluster()
 		return cl.RootGeneration > before.RootGeneration
