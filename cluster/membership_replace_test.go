@@ -102,13 +102,14 @@ func TestRemovalAfterQuarantineRotatesTheRootKey(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	audits := []fsm.Audit{{Action: "remove", Resource: "node/" + gone.ID, Decision: fsm.Allowed}}
-	c.Must(fsm.Command{Principal: "user/test", Body: &quarantine, Audits: audits})
+	audit := fsm.Audit{Action: "cluster.quarantine", Resource: "node/" + gone.ID, Decision: fsm.Allowed}
+	c.Must(fsm.Command{Principal: "user/test", Body: &quarantine, Audits: []fsm.Audit{audit}})
 	c.Await("new shares", func() bool { return !slices.Contains(holders(c), gone.ID) })
-	c.Must(fsm.Command{Principal: "user/test", Body: &fsm.MemberRemove{ID: gone.ID}, Audits: audits})
-	for _, n := range c.Running() { // only after the removal, because user/test is no administrator
+	for _, n := range c.Running() {
 		n.PretendQuorumLow()
 	}
+	audit.Action = "cluster.remove"
+	c.Must(c.Leader().OwnCommand(&fsm.MemberRemove{ID: gone.ID}, audit))
 	c.Await("the root key to be rotated", func() bool {
 		cl, _ := c.Leader().Store().Cluster()
 		return cl.RootGeneration > before.RootGeneration
