@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/hizo/hizo/cluster/internal/checkpoint"
+	"github.com/hizo/hizo/cluster/internal/directory"
 	"github.com/hizo/hizo/cluster/internal/keys"
 	"github.com/hizo/hizo/cluster/internal/membership"
 	"github.com/hizo/hizo/cluster/internal/replica"
@@ -20,8 +21,8 @@ type (
 	Config              = replica.Config
 	Transport           = replica.Transport
 	Profile             = replica.Profile
-	Peer                = replica.Peer
-	Directory           = replica.Directory
+	Peer                = directory.Peer
+	Directory           = directory.Directory
 	Gossip              = replica.Gossip
 	GossipConfig        = replica.GossipConfig
 	StartGossip         = replica.StartGossip
@@ -86,7 +87,7 @@ const DefaultReserve = replica.DefaultReserve
 const ServerName = keys.ServerName
 
 // NewDirectory returns an empty Directory.
-func NewDirectory() *Directory { return replica.NewDirectory() }
+func NewDirectory() *Directory { return directory.New() }
 
 // NewTerm returns a Term that commits records through the given leader. The records are valid only
 // in Raft term `number`. If `number` is 0, they are valid in any term.

@@ -4,15 +4,16 @@ import (
 	"crypto/sha256"
 	"slices"
 
+	"github.com/hizo/hizo/cluster/internal/directory"
 	"github.com/hizo/hizo/cluster/internal/replica"
 	"github.com/hizo/hizo/fsm"
 )
 
 // peersOf converts members to Directory entries. Only trusted voters may open Raft streams.
-func peersOf(members []fsm.Member, votes func(fsm.Member) bool) []replica.Peer {
-	peers := make([]replica.Peer, len(members))
+func peersOf(members []fsm.Member, votes func(fsm.Member) bool) []directory.Peer {
+	peers := make([]directory.Peer, len(members))
 	for i, m := range members {
-		peers[i] = replica.Peer{ID: m.ID, Addr: m.PeerAddr, Key: sha256.Sum256(m.Key), Raft: replica.IsTrusted(m) &&
+		peers[i] = directory.Peer{ID: m.ID, Addr: m.PeerAddr, Key: sha256.Sum256(m.Key), Raft: replica.IsTrusted(m) &&
 			votes(m), Clients: replica.IsTrusted(m)}
 	}
 	return peers

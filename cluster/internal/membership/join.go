@@ -11,6 +11,7 @@ import (
 
 	"google.golang.org/grpc"
 
+	"github.com/hizo/hizo/cluster/internal/directory"
 	"github.com/hizo/hizo/cluster/internal/replica"
 	"github.com/hizo/hizo/cluster/peerpb"
 )
@@ -29,11 +30,11 @@ type seedMember struct {
 	Key      []byte
 }
 
-func (s *seedFile) peers() []replica.Peer {
-	peers := make([]replica.Peer, 0, len(s.Members))
+func (s *seedFile) peers() []directory.Peer {
+	peers := make([]directory.Peer, 0, len(s.Members))
 	for _, m := range s.Members {
 		if len(m.Key) == 32 {
-			peers = append(peers, replica.Peer{ID: m.ID, Addr: m.Addr, Key: [32]byte(m.Key), Raft: true})
+			peers = append(peers, directory.Peer{ID: m.ID, Addr: m.Addr, Key: [32]byte(m.Key), Raft: true})
 		}
 	}
 	return peers
@@ -138,7 +139,7 @@ func (mm *Manager) joinViaMembers(ctx context.Context, token JoinToken) (*seedFi
 	lastLogged := ""
 	for {
 		var errs []error
-		ask := append([]replica.Peer(nil), token.members...)
+		ask := append([]directory.Peer(nil), token.members...)
 		for i := 0; i < len(ask) && i < 2*len(token.members)+2; i++ {
 			reply, err := mm.callJoin(ctx, ask[i], req)
 			if errors.Is(err, replica.ErrJoinToken) || errors.Is(err, replica.ErrTooOld) {
@@ -149,7 +150,7 @@ func (mm *Manager) joinViaMembers(ctx context.Context, token JoinToken) (*seedFi
 				continue
 			}
 			if l := reply.Leader; l != nil && len(l.Key) == 32 {
-				ask = append(ask, replica.Peer{ID: l.Id, Addr: l.PeerAddr, Key: [32]byte(l.Key)})
+				ask = append(ask, directory.Peer{ID: l.Id, Addr: l.PeerAddr, Key: [32]byte(l.Key)})
 				continue
 			}
 			if !bytes.Equal(reply.Cluster, token.cluster[:]) {
@@ -175,7 +176,7 @@ func (mm *Manager) joinViaMembers(ctx context.Context, token JoinToken) (*seedFi
 	}
 }
 
-func (mm *Manager) callJoin(ctx context.Context, to replica.Peer, req *peerpb.JoinRequest) (*peerpb.JoinReply, error) {
+func (mm *Manager) callJoin(ctx context.Context, to directory.Peer, req *peerpb.JoinRequest) (*peerpb.JoinReply, error) {
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
 	conn, err := grpc.NewClient("passthrough:///join",

@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/hizo/hizo/cluster/internal/directory"
 	"github.com/hizo/hizo/cluster/internal/replica"
 )
 
@@ -93,7 +94,7 @@ func (mm *Manager) seedAddrs(ctx context.Context) (list []string) {
 }
 
 // isReachableAt reports whether the node at addr authenticates with the member's key.
-func (mm *Manager) isReachableAt(ctx context.Context, p replica.Peer, addr string) bool {
+func (mm *Manager) isReachableAt(ctx context.Context, p directory.Peer, addr string) bool {
 	ctx, cancel := context.WithTimeout(ctx, locateTimeout)
 	defer cancel()
 	conn, err := mm.cfg.Transport.DialJoin(ctx, addr, p.Key)
@@ -104,7 +105,7 @@ func (mm *Manager) isReachableAt(ctx context.Context, p replica.Peer, addr strin
 	return true
 }
 
-func (mm *Manager) findElsewhere(ctx context.Context, p replica.Peer, seeds []string) bool {
+func (mm *Manager) findElsewhere(ctx context.Context, p directory.Peer, seeds []string) bool {
 	candidates := slices.Clone(seeds)
 	if m, ok := mm.store.Member(p.ID); ok {
 		candidates = append(candidates, m.PeerAddr)

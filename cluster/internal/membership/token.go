@@ -11,6 +11,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/hizo/hizo/cluster/internal/directory"
 	"github.com/hizo/hizo/cluster/internal/replica"
 	"github.com/hizo/hizo/crypto/aad"
 	"github.com/hizo/hizo/fsm"
@@ -26,7 +27,7 @@ import (
 type JoinToken struct {
 	cluster [16]byte
 	Secret  [32]byte
-	members []replica.Peer // members' addresses and keys, without IDs
+	members []directory.Peer // members' addresses and keys, without IDs
 }
 
 const (
@@ -81,7 +82,7 @@ func ParseJoinToken(text string) (JoinToken, error) {
 		if len(rest) < 33 || len(rest) < 33+int(rest[32]) {
 			return t, errTokenText
 		}
-		m := replica.Peer{Addr: string(rest[33 : 33+int(rest[32])])}
+		m := directory.Peer{Addr: string(rest[33 : 33+int(rest[32])])}
 		copy(m.Key[:], rest)
 		if _, _, err := net.SplitHostPort(m.Addr); err != nil || len(t.members) == maxTokenMembers {
 			return t, errTokenText
@@ -114,7 +115,7 @@ func (mm *Manager) NewJoinToken(
 	rand.Read(t.Secret[:])
 	for _, m := range mm.store.Members() {
 		if replica.IsTrusted(m) && len(t.members) < maxTokenMembers {
-			t.members = append(t.members, replica.Peer{Addr: m.PeerAddr, Key: sha256.Sum256(m.Key)})
+			t.members = append(t.members, directory.Peer{Addr: m.PeerAddr, Key: sha256.Sum256(m.Key)})
 		}
 	}
 	stored := fsm.JoinToken{

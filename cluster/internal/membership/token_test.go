@@ -4,12 +4,12 @@ import (
 	"bytes"
 	"testing"
 
-	"github.com/hizo/hizo/cluster/internal/replica"
+	"github.com/hizo/hizo/cluster/internal/directory"
 )
 
 func FuzzParseJoinToken(f *testing.F) {
 	good := JoinToken{
-		cluster: [16]byte{1}, Secret: [32]byte{2}, members: []replica.Peer{{Addr: "127.0.0.1:1", Key: [32]byte{3}}},
+		cluster: [16]byte{1}, Secret: [32]byte{2}, members: []directory.Peer{{Addr: "127.0.0.1:1", Key: [32]byte{3}}},
 	}.Text()
 	f.Add(good)
 	f.Add(good[:len(good)-1])

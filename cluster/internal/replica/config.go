@@ -11,6 +11,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"google.golang.org/grpc/credentials"
 
+	"github.com/hizo/hizo/cluster/internal/directory"
 	"github.com/hizo/hizo/crypto/seal"
 	"github.com/hizo/hizo/transport/limit"
 )
@@ -25,7 +26,7 @@ type Transport interface {
 	DialPeer(ctx context.Context, id string) (net.Conn, error)
 	DialJoin(ctx context.Context, addr string, want [32]byte) (net.Conn, error)
 	Credentials() credentials.TransportCredentials
-	PeerOf(ctx context.Context) (Peer, bool)
+	PeerOf(ctx context.Context) (directory.Peer, bool)
 	Warm(ctx context.Context, ids []string)
 	Drop(id string)
 	Limited() limit.Flood
@@ -40,7 +41,7 @@ type Config struct {
 	AdvertiseClient string // host:port where clients reach this node
 
 	Seal      seal.Seal
-	Directory *Directory
+	Directory *directory.Directory
 	Transport Transport
 	Gossip    StartGossip // starts gossip; nil disables it
 

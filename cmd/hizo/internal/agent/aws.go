@@ -16,6 +16,7 @@ import (
 
 	"github.com/hizo/hizo/api/inject"
 	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/cmd/hizo/internal/agent/memo"
 	"github.com/hizo/hizo/cmd/internal/atomicfile"
 )
 
@@ -75,9 +76,9 @@ type awsCredentials struct {
 // that expiry, and no rotation invalidates the key before then.
 func (s *secrets) accessKey(
 	ctx context.Context, secret name.Resource, lifetime time.Duration,
-) (*entry[awsCredentials], error) {
+) (*memo.Entry[awsCredentials], error) {
 	<-s.tried
-	return s.keys.get(ctx, secret, func() (awsCredentials, time.Duration, error) {
+	return s.keys.Get(ctx, secret, func() (awsCredentials, time.Duration, error) {
 		got, err := inject.Fetch(s.baseCtx, s.cluster.Secrets(), inject.Request{
 			Execution: s.execution, Lifetime: lifetime,
 			References: []name.Reference{
@@ -113,7 +114,7 @@ func (c *AWSConfig) listen(s *secrets, log *slog.Logger) (server *http.Server, e
 		} else if key, err := s.accessKey(r.Context(), c.secret, c.lifetime); err != nil {
 			fail(w, err)
 		} else {
-			reply(w, http.StatusOK, key.value)
+			reply(w, http.StatusOK, key.Value)
 		}
 	}), log)
 	server.ReadTimeout = headerTimeout

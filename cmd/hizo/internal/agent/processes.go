@@ -159,17 +159,17 @@ func (ps *processes) use(
 		ps.mu.Lock()
 		// If the cache entry was invalidated while ps.mu was not held, fetch the secret again. The
 		// agent may already have told the cluster that the entry's version is no longer in use.
-		if e.valid.Err() != nil {
+		if e.Valid.Err() != nil {
 			ps.mu.Unlock()
 			continue
 		}
-		err = ps.hold(ps.all[id], secret, h, e.value.GetVersion())
+		err = ps.hold(ps.all[id], secret, h, e.Value.GetVersion())
 		ps.mu.Unlock()
 		if err != nil {
 			return nil, err
 		}
 		ps.awaitKnown(ctx, secret)
-		return e.value, nil
+		return e.Value, nil
 	}
 }
 
@@ -225,11 +225,11 @@ func (ps *processes) follow(ctx context.Context, secret name.Resource, f *follow
 			ps.mu.Lock()
 			// A change of permissions can change which fields the agent receives, even if the
 			// secret's version stays the same.
-			fields := slices.Sorted(maps.Keys(e.value.GetFields()))
-			regranted := f.fields != nil && f.current == e.value.GetVersion() && !slices.Equal(fields, f.fields)
+			fields := slices.Sorted(maps.Keys(e.Value.GetFields()))
+			regranted := f.fields != nil && f.current == e.Value.GetVersion() && !slices.Equal(fields, f.fields)
 			f.fields = fields
-			if f.rejection = err; err == nil && f.current != e.value.GetVersion() {
-				f.current, f.since = e.value.GetVersion(), time.Now()
+			if f.rejection = err; err == nil && f.current != e.Value.GetVersion() {
+				f.current, f.since = e.Value.GetVersion(), time.Now()
 			}
 			for _, p := range ps.all {
 				if _, holds := p.holds[secret]; holds {
@@ -243,7 +243,7 @@ func (ps *processes) follow(ctx context.Context, secret name.Resource, f *follow
 			wake(ps.changed)
 		}
 		select {
-		case <-e.valid.Done():
+		case <-e.Valid.Done():
 		case <-ctx.Done():
 			return
 		}

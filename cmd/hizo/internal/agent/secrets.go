@@ -12,6 +12,7 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/inject"
 	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/cmd/hizo/internal/agent/memo"
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
 )
 
@@ -38,9 +39,9 @@ type secrets struct {
 
 	// values caches whole secrets by name and version. Reference.Field is always empty in the map
 	// keys.
-	values memo[name.Reference, *hizov1.RevealResponse]
-	names  memo[struct{}, []listed]
-	keys   memo[name.Resource, awsCredentials]
+	values memo.Cache[name.Reference, *hizov1.RevealResponse]
+	names  memo.Cache[struct{}, []listed]
+	keys   memo.Cache[name.Resource, awsCredentials]
 }
 
 // listed is an entry in the list of secrets: a secret and its version.
@@ -61,9 +62,9 @@ func (s *secrets) watch(log *slog.Logger) {
 	tried := sync.OnceFunc(func() { close(s.tried) })
 	startOver := func(watched bool) {
 		if before := s.watched.Swap(watched); before || watched {
-			s.values.dropAll()
-			s.names.dropAll()
-			s.keys.dropAll()
+			s.values.DropAll()
+			s.names.DropAll()
+			s.keys.DropAll()
 		}
 		tried()
 	}
@@ -101,12 +102,12 @@ func (s *secrets) changed(c client.Change) {
 		}
 		return true
 	}
-	s.values.drop(func(ref name.Reference, v *hizov1.RevealResponse) bool {
+	s.values.Drop(func(ref name.Reference, v *hizov1.RevealResponse) bool {
 		return ref.Resource == secret && outdated(v.GetVersion())
 	})
-	s.keys.drop(func(of name.Resource, key awsCredentials) bool { return of == secret && outdated(key.version) })
+	s.keys.Drop(func(of name.Resource, key awsCredentials) bool { return of == secret && outdated(key.version) })
 	if c.Kind != client.ChangeRetired {
-		s.names.dropAll()
+		s.names.DropAll()
 	}
 }
 
@@ -116,9 +117,9 @@ func (s *secrets) changed(c client.Change) {
 func (s *secrets) noteResult(err error) time.Duration {
 	loggedOut := s.cluster.DiscardToken(err) || errors.Is(err, client.ErrNoToken)
 	if loggedOut {
-		s.values.drop(func(_ name.Reference, v *hizov1.RevealResponse) bool { return v != nil })
-		s.keys.drop(func(_ name.Resource, key awsCredentials) bool { return key.version != 0 })
-		s.names.drop(func(_ struct{}, names []listed) bool { return names != nil })
+		s.values.Drop(func(_ name.Reference, v *hizov1.RevealResponse) bool { return v != nil })
+		s.keys.Drop(func(_ name.Resource, key awsCredentials) bool { return key.version != 0 })
+		s.names.Drop(func(_ struct{}, names []listed) bool { return names != nil })
 	}
 	switch {
 	case err != nil && !client.IsDenial(err):
@@ -131,9 +132,9 @@ func (s *secrets) noteResult(err error) time.Duration {
 
 // get returns those fields of a secret that the agent is allowed to read. The `followed` argument
 // must be true if the agent will report to the cluster which version of this secret it uses.
-func (s *secrets) get(ctx context.Context, ref name.Reference, followed bool) (*entry[*hizov1.RevealResponse], error) {
+func (s *secrets) get(ctx context.Context, ref name.Reference, followed bool) (*memo.Entry[*hizov1.RevealResponse], error) {
 	<-s.tried
-	return s.values.get(ctx, ref, func() (*hizov1.RevealResponse, time.Duration, error) {
+	return s.values.Get(ctx, ref, func() (*hizov1.RevealResponse, time.Duration, error) {
 		got, err := inject.FetchWhole(s.baseCtx, s.cluster.Secrets(), inject.WholeRequest{
 			Execution: s.execution, Secret: ref.Resource, Version: uint32(ref.Version), Consumer: followed,
 		})
@@ -145,16 +146,16 @@ func (s *secrets) get(ctx context.Context, ref name.Reference, followed bool) (*
 // refreshed at most once per second, no matter how many processes request it.
 func (s *secrets) refresh(ctx context.Context, ref name.Reference, followed bool) {
 	asked := time.Now()
-	if e, _ := s.get(ctx, ref, followed); e != nil && e.began.Before(asked) &&
-		values.Sleep(ctx, keepAtLeast-time.Since(e.began)) {
-		e.drop()
+	if e, _ := s.get(ctx, ref, followed); e != nil && e.Began.Before(asked) &&
+		values.Sleep(ctx, keepAtLeast-time.Since(e.Began)) {
+		e.Drop()
 	}
 }
 
 // list returns the secrets on which the agent's identity has the "inject" permission.
-func (s *secrets) list(ctx context.Context) (*entry[[]listed], error) {
+func (s *secrets) list(ctx context.Context) (*memo.Entry[[]listed], error) {
 	<-s.tried
-	return s.names.get(ctx, struct{}{}, func() (all []listed, _ time.Duration, _ error) {
+	return s.names.Get(ctx, struct{}{}, func() (all []listed, _ time.Duration, _ error) {
 		for after := ""; ; {
 			page, err := s.cluster.Secrets().ListInjectable(s.baseCtx, &hizov1.ListInjectableRequest{After: after})
 			for _, item := range page.GetSecrets() {

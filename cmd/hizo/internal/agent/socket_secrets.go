@@ -79,7 +79,7 @@ func (s *socket) listSecrets(w http.ResponseWriter, r *http.Request, peer *peerC
 		return err
 	}
 	patterns, list := s.secretsOf(peer.uid), []listed{}
-	for _, item := range all.value {
+	for _, item := range all.Value {
 		if matches(patterns, item.Secret) {
 			list = append(list, item)
 		}
@@ -127,7 +127,7 @@ func (s *socket) fetch(ctx context.Context, ref name.Reference, id processID) (*
 	if err != nil {
 		return nil, err
 	}
-	return e.value, nil
+	return e.Value, nil
 }
 
 // stream sends a client process the current versions of the secrets that it uses. When the stream

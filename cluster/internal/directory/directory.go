@@ -1,4 +1,5 @@
-package replica
+// Package directory maps the members of a cluster to their keys and addresses.
+package directory
 
 import (
 	"maps"
@@ -23,7 +24,7 @@ type Peer = struct {
 // dial. The transport starts before the node, so a Directory is created empty and the node fills it
 // later.
 type Directory struct {
-	current   atomic.Pointer[directory]
+	current   atomic.Pointer[index]
 	overrides sync.Map // member ID to addrOverride
 }
 
@@ -31,13 +32,13 @@ type Directory struct {
 // still lists the old address (`replaces`).
 type addrOverride struct{ replaces, addr string }
 
-type directory struct {
+type index struct {
 	byID  map[string]Peer
 	byKey map[[32]byte]Peer
 }
 
-// NewDirectory returns an empty Directory.
-func NewDirectory() *Directory {
+// New returns an empty Directory.
+func New() *Directory {
 	d := &Directory{}
 	d.Set(nil)
 	return d
@@ -79,7 +80,7 @@ func (d *Directory) IDs() []string { return slices.Sorted(maps.Keys(d.current.Lo
 // Set replaces the list of members. It returns the IDs of the members that were removed, changed
 // their key, or lost a permission.
 func (d *Directory) Set(peers []Peer) (gone []string) {
-	next := &directory{byID: make(map[string]Peer, len(peers)), byKey: make(map[[32]byte]Peer, len(peers))}
+	next := &index{byID: make(map[string]Peer, len(peers)), byKey: make(map[[32]byte]Peer, len(peers))}
 	for _, p := range peers {
 		next.byID[p.ID] = p
 		next.byKey[p.Key] = p

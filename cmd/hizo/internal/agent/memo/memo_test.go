@@ -1,4 +1,4 @@
-package agent
+package memo
 
 import (
 	"context"
@@ -11,24 +11,24 @@ import (
 
 func TestFetchesOfDisconnectedClientsAreBounded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var m memo[int, int]
-		defer m.dropAll()
+		var m Cache[int, int]
+		defer m.DropAll()
 		gone, cancel := context.WithCancel(t.Context())
 		cancel()
 		respond := make(chan struct{})
 		for key := range maxEntries {
-			_, _ = m.get(gone, key, func() (int, time.Duration, error) { <-respond; return 0, 0, nil })
+			_, _ = m.Get(gone, key, func() (int, time.Duration, error) { <-respond; return 0, 0, nil })
 		}
 		synctest.Wait()
 		another := func() error {
-			_, err := m.get(t.Context(), -1, func() (int, time.Duration, error) { return 0, 0, nil })
+			_, err := m.Get(t.Context(), -1, func() (int, time.Duration, error) { return 0, 0, nil })
 			return err
 		}
 		if err := another(); !client.IsOutage(err) {
 			t.Errorf("one more fetch: %v, want an outage", err)
 		}
 		close(respond)
-		time.Sleep(2 * keepAtLeast)
+		time.Sleep(2 * rejectionTTL)
 		if err := another(); err != nil {
 			t.Errorf("after the responses: %v", err)
 		}
