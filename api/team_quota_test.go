@@ -213,6 +213,26 @@ func TestQuotaOfRequests(t *testing.T) {
 	q.ok(q.lena.Secrets().List(ctx, &hizov1.ListSecretsRequest{Vault: "a"}))
 }
 
+// A heartbeat writes no audit record for each secret, so it counts as one request.
+func TestQuotaOfHeartbeats(t *testing.T) {
+	t.Parallel()
+	q, ctx := startQuotaTeams(t, api.Limits{
+		Rates: ratelimit.Config{Vault: limit.Rate{Every: time.Hour, Burst: 400}},
+	}), t.Context()
+	job, req := q.job("a/one"), &hizov1.RegisterConsumerRequest{Id: "id"}
+	for i := range 16 {
+		q.Put("b", fmt.Sprint("s", i), "password", "x")
+		q.Share(fmt.Sprint("hizo://b/s", i), "a")
+		req.Uses = append(req.Uses, &hizov1.ConsumerUse{Vault: "b", Path: fmt.Sprint("s", i), Version: 1})
+	}
+	q.ok(job.Watches().RegisterConsumer(ctx, req))
+	for range 33 { // jobs have 36 requests, of which the login has used 1 and the registration 2
+		q.ok(job.Watches().AckConsumer(ctx, &hizov1.AckConsumerRequest{Id: "id"}))
+	}
+	_, err := job.Watches().AckConsumer(ctx, &hizov1.AckConsumerRequest{Id: "id"})
+	q.wantExceeded(err, "0 requests per second")
+}
+
 // Some actions both add and remove. When the vault is out of requests, only those of their calls
 // succeed that remove something. A call that stores a pipeline again cannot be repeated for free.
 func TestQuotaExemptsOnlyRemovals(t *testing.T) {

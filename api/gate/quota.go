@@ -121,6 +121,9 @@ func (g *Gate) chargeVault(c *Call, a *Attempt, allowed bool) error {
 	}
 	a.account = account
 	n := (len(a.Subjects)*auditRecordSize + a.Rewrites) / fsm.QuotaUnit
+	if allowed && c.AuditDenialsOnly { // the call commits nothing
+		n = 0
+	}
 	if a.start == nil || a.Caller.Principal.Vault() == "" { // otherwise verifyLogin has counted the call
 		n++
 	}

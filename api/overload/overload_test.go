@@ -37,7 +37,7 @@ func (n *node) serve(principal string) (rejected bool) {
 		n.work(callCost / 4)
 		return true
 	}
-	defer done()
+	defer done(true)
 	time.Sleep(n.work(callCost)) // virtual time
 	return false
 }
@@ -94,6 +94,28 @@ func TestBusyPrincipalDoesNotLockOutOthers(t *testing.T) {
 	if _, ok := s.Admit(t.Context(), "user/operator"); !ok {
 		t.Error("another principal was rejected")
 	}
+}
+
+// Calls that free their slot early must not count as fast, or they would hide an overload.
+func TestUnfinishedCallsDoNotHideSlowCalls(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := overload.NewShedder()
+		first, _ := s.Admit(t.Context(), "workload/busy")
+		first(true) // starts an interval
+		slow, _ := s.Admit(t.Context(), "workload/busy")
+		for range 10 {
+			done, _ := s.Admit(t.Context(), "workload/leases")
+			done(false)
+		}
+		time.Sleep(time.Second) // virtual time
+		slow(true)
+		for ok := true; ok && s.Running() < 200; {
+			_, ok = s.Admit(t.Context(), "workload/busy")
+		}
+		if got := s.Running(); got != 128 {
+			t.Errorf("%d calls were admitted, want the minimum of 128", got)
+		}
+	})
 }
 
 // If a call's context ends at the moment when the Window admits the call, the call's slot in the

@@ -60,9 +60,10 @@ func NewShedder() *Shedder {
 }
 
 // Admit reports whether the node should serve a call. If so, the caller must call `done` when the
-// call has finished. While many calls are running, Admit paces the start of new calls, so that
-// serving them cannot delay Raft's heartbeats.
-func (s *Shedder) Admit(ctx context.Context, principal string) (done func(), ok bool) {
+// call has finished, with `finished` set to true. To free the slot of a call that continues, pass
+// false: the call then counts as neither fast nor slow. While many calls are running, Admit paces
+// the start of new calls, so that serving them cannot delay Raft's heartbeats.
+func (s *Shedder) Admit(ctx context.Context, principal string) (done func(finished bool), ok bool) {
 	s.mu.Lock()
 	reserved, running := s.principals[principal] < reservedCalls, s.running
 	if running >= s.limit && !reserved {
@@ -78,11 +79,11 @@ func (s *Shedder) Admit(ctx context.Context, principal string) (done func(), ok 
 		// Reject a call that has waited too long in the pacer, because it would probably time out
 		// while being served.
 		if s.pacer.Wait(); ctx.Err() != nil || time.Since(began) > 2*slowCall {
-			s.finish(principal, began)
+			s.release(principal, began, true)
 			return nil, false
 		}
 	}
-	return func() { s.finish(principal, began) }, true
+	return func(finished bool) { s.release(principal, began, finished) }, true
 }
 
 // Running returns the number of admitted calls that have not finished.
@@ -92,14 +93,17 @@ func (s *Shedder) Running() int {
 	return s.running
 }
 
-// finish records the end of a call, and adjusts the limit.
-func (s *Shedder) finish(principal string, began time.Time) {
+// release frees the slot of a call. If the call has finished, its duration adjusts the limit.
+func (s *Shedder) release(principal string, began time.Time, finished bool) {
 	now := time.Now()
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.running--
 	if s.principals[principal]--; s.principals[principal] == 0 {
 		delete(s.principals, principal)
+	}
+	if !finished {
+		return
 	}
 	if now.Sub(began) > slowCall {
 		s.slow++

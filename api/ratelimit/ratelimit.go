@@ -170,8 +170,11 @@ func (l *Limiter) Drain() (unauthenticated, logins, ceremonies []limit.Flood) {
 
 // AllowVaultRequest charges n requests to the rate limit of a delegated vault. That limit is
 // `quota` percent of Config.Vault. The last tenth of the burst is reserved for human users, so that
-// they can still make requests while the vault's jobs use up the whole rate. A call is charged at
-// most that tenth, so that a large call can always succeed later.
+// they can still make requests while the vault's jobs use up the whole rate.
+//
+// A call is admitted if one token is available to it, even if charging n makes the balance
+// negative. Otherwise small calls could starve large ones. A call is charged at most a tenth of the
+// burst, so that a job always leaves a token for users.
 func (l *Limiter) AllowVaultRequest(vault string, quota uint32, n int, job bool, now time.Time) error {
 	perSecond := rate.Every(l.config.Vault.Every) * rate.Limit(quota) / 100
 	burst := max(1, l.config.Vault.Burst*int(quota)/100)
@@ -182,8 +185,10 @@ func (l *Limiter) AllowVaultRequest(vault string, quota uint32, n int, job bool,
 		l.vaults[strings.Clone(vault)] = bucket
 	}
 	l.mu.Unlock()
-	n = min(n, max(1, burst/10))
-	if (!job || bucket.TokensAt(now) >= float64(n+burst/10)) && bucket.AllowN(now, n) {
+	if (!job || bucket.TokensAt(now) >= float64(1+burst/10)) && bucket.AllowN(now, 1) {
+		if n = min(n, burst/10); n > 1 {
+			bucket.ReserveN(now, n-1)
+		}
 		return nil
 	}
 	// Spread out the retries, because many jobs may start at once.

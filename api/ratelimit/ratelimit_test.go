@@ -26,3 +26,28 @@ func TestRecordsOfAnUnprivilegedPrincipalPerDay(t *testing.T) {
 		t.Errorf("%d records", records)
 	}
 }
+
+// Small calls keep a vault's bucket low. A large call must get its turn, and pay its whole cost.
+func TestSmallCallsDoNotStarveLargeCalls(t *testing.T) {
+	for _, job := range []bool{false, true} {
+		l, now := New(Config{Vault: limit.Rate{Every: time.Second, Burst: 100}}, limit.NewKnownNetworks(nil)), time.Now()
+		allow := func(n int) bool { return l.AllowVaultRequest("a", 100, n, job, now) == nil }
+		for range 100 {
+			allow(1)
+		}
+		if now = now.Add(time.Second); !allow(8) {
+			t.Errorf("job %v: the large call was rejected", job)
+		}
+		if job && l.AllowVaultRequest("a", 100, 1, false, now) != nil {
+			t.Error("the job has left no token for users")
+		} else if job {
+			now = now.Add(time.Second) // refills the user's token
+		}
+		if now = now.Add(7 * time.Second); allow(1) {
+			t.Errorf("job %v: the large call was not charged in full", job)
+		}
+		if now = now.Add(time.Second); !allow(1) {
+			t.Errorf("job %v: the large call was charged too much", job)
+		}
+	}
+}

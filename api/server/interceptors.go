@@ -88,7 +88,7 @@ func (s *Server) interceptUnary(
 			return nil, apierror.New(hizov1.ReasonOverloaded)
 		}
 		var endCall func()
-		ctx, endCall = request.BeginCall(ctx, s.serverWaits, func() { done(); a.turn.end() })
+		ctx, endCall = request.BeginCall(ctx, s.serverWaits, func(finished bool) { done(finished); a.turn.end() })
 		defer endCall()
 	}
 	if out, err = handler(gate.WithRequest(ctx, info.FullMethod, req), req); err != nil {

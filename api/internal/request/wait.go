@@ -11,8 +11,8 @@ import (
 // share, and after WaitForServer the limit of its own account.
 type runningCall struct {
 	waits   Slots
-	release func()      // frees the call's place in the shared limits
-	slot    *limit.Slot // the call's slot in `waits`; nil before WaitForServer
+	release func(finished bool) // frees the call's place in the shared limits
+	slot    *limit.Slot         // the call's slot in `waits`; nil before WaitForServer
 }
 
 type runningCallKey struct{}
@@ -20,11 +20,12 @@ type runningCallKey struct{}
 // BeginCall returns the context for the handler of a unary call, and a function to call after the
 // handler has returned. `release` frees the call's place in the limits that all callers share. It
 // runs exactly once: in WaitForServer, which takes a slot of `waits` instead, or else in `end`.
-func BeginCall(ctx context.Context, waits Slots, release func()) (_ context.Context, end func()) {
+// Only `end` sets `finished`.
+func BeginCall(ctx context.Context, waits Slots, release func(finished bool)) (_ context.Context, end func()) {
 	c := &runningCall{waits: waits, release: release}
 	return context.WithValue(ctx, runningCallKey{}, c), func() {
 		if c.slot == nil {
-			c.release()
+			c.release(true)
 		}
 		c.slot.Release()
 	}
@@ -43,7 +44,7 @@ func WaitForServer(ctx context.Context, who gate.Account) (err error) {
 		return nil
 	}
 	if c.slot, err = c.waits.Acquire(ctx, who, 1); err == nil {
-		c.release()
+		c.release(false)
 	}
 	return err
 }

@@ -159,6 +159,11 @@ func (a *Agent) Run(ctx context.Context) (int, error) {
 		go a.processes.reportVersions(ctx, func(versions map[string]uint32) { a.recordUse("processes", versions) })
 		go a.processes.sendNotes(ctx, a.id)
 	}
+	if a.cfg.Command != nil {
+		if missing := a.cfg.Command.usedValues(set).Unavailable; len(missing) > 0 {
+			a.log.Warn("the command waits for a lease or an upstream", slog.Any("variables", missing))
+		}
+	}
 	a.listeners.running = true
 	return a.follow(ctx, set, a.serve(values.Follow(ctx, a.source, cached, a.note)))
 }

@@ -18,6 +18,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 	"weak"
 
@@ -467,7 +468,8 @@ func TestStartsFromTheCacheWithoutALease(t *testing.T) {
 	dir := cacheDirs(t)
 	cfg := configure(t, dir, cached)
 	cfg.Command = &CommandConfig{}
-	a, err := New(Options{Config: cfg, CA: []byte("ca"), Log: slog.New(slog.DiscardHandler)})
+	var log strings.Builder
+	a, err := New(Options{Config: cfg, CA: []byte("ca"), Log: slog.New(slog.NewTextHandler(&log, nil))})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -482,6 +484,20 @@ func TestStartsFromTheCacheWithoutALease(t *testing.T) {
 	}
 	if err := a.updateFiles(got); err == nil || !a.canWaitForFiles(got) {
 		t.Errorf("the agent does not wait for the lease: %v", err)
+	}
+	synctest.Test(t, func(t *testing.T) {
+		if err := a.updateCache(leased); err != nil { // again, with the virtual clock
+			t.Fatal(err)
+		}
+		a.listeners.Source = newSource(nil, errAway)
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		if _, err := a.Run(ctx); err != nil {
+			t.Error(err)
+		}
+	})
+	if strings.Count(log.String(), `waits for a lease or an upstream" variables=[PW]`) != 1 {
+		t.Errorf("log: %s", &log)
 	}
 }
 

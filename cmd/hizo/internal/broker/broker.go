@@ -82,6 +82,7 @@ type Broker struct {
 	opening  sync.Mutex // held while an upstream or a listener is added
 	resolved map[name.ConnectReference]string
 	adding   map[name.Upstream]chan error // results of the add calls that open has not returned yet
+	denials  map[name.Upstream]error      // why the last add was denied; see open
 
 	reporting sync.Mutex // serializes version reports to the cluster
 	consumer  *client.Consumer
@@ -96,7 +97,7 @@ func New(cfg Config) *Broker {
 	cfg.maxOfUser, cfg.Dir = cmp.Or(cfg.maxOfUser, maxOfUser), sync.OnceValues(cfg.Dir)
 	b := &Broker{
 		cfg: cfg, id: strings.ToLower(rand.Text()[:12]), changed: make(chan struct{}, 1),
-		upstreams: map[name.Upstream]*upstream{}, Getenv: os.Getenv,
+		upstreams: map[name.Upstream]*upstream{}, denials: map[name.Upstream]error{}, Getenv: os.Getenv,
 	}
 	b.resolved, b.adding = map[name.ConnectReference]string{}, map[name.Upstream]chan error{}
 	b.baseCtx, b.end = context.WithCancel(context.Background())
@@ -112,7 +113,9 @@ func (b *Broker) Active() bool {
 }
 
 // open returns the named upstream, and adds it if necessary. If ctx is done first, adding continues
-// in the background, and a later call returns the result. The caller must hold b.opening.
+// in the background, and a later call returns the result. Until then, open repeats the denial of
+// the previous attempt, if any, so that a slow denial does not look like restored access. The
+// caller must hold b.opening.
 func (b *Broker) open(ctx context.Context, n name.Upstream) (*upstream, error) {
 	if b.baseCtx.Err() != nil {
 		return nil, values.ErrClosed
@@ -131,11 +134,19 @@ func (b *Broker) open(ctx context.Context, n name.Upstream) (*upstream, error) {
 	case err = <-result:
 	case <-ctx.Done():
 		if len(result) == 0 { // prefer a result that is ready
+			if denial := b.denials[n]; denial != nil {
+				return nil, denial
+			}
 			return nil, fmt.Errorf("upstream %s: the credential has not arrived yet: %w", n, ctx.Err())
 		}
 		err = <-result
 	}
 	delete(b.adding, n)
+	if values.IsDenial(err) {
+		b.denials[n] = err
+	} else if !client.IsOutage(err) || values.IsSourceOutage(err) { // the cluster has responded
+		delete(b.denials, n)
+	}
 	return b.find(n), err
 }
 

@@ -149,6 +149,36 @@ func testSlowStart(s *stage) {
 	s.equal(must(s.Resolve(done, ref)), s.field("url"))
 }
 
+// While an attempt to add an upstream is running, the denial of an earlier attempt stays in effect.
+func TestDenialLastsUntilTheClusterResponds(t *testing.T) {
+	done, cancel := context.WithCancel(t.Context())
+	cancel()
+	for _, c := range []struct {
+		next   error
+		denied bool
+	}{
+		{&client.Error{Reason: hizov1.ReasonPermissionDenied}, true},
+		{&client.Error{Reason: client.ReasonUnreachable}, true},
+		{&client.Error{Reason: hizov1.ReasonTarget}, false}, // access is restored, but the database is down
+		{nil, false},
+	} {
+		b, n := New(Config{}), name.Upstream{Vault: "ml", Name: "db"}
+		open := func(results ...error) error {
+			b.adding[n] = make(chan error, 1)
+			for _, err := range results {
+				b.adding[n] <- err
+			}
+			_, err := b.open(done, n)
+			return err
+		}
+		_ = open(&client.Error{Reason: hizov1.ReasonPermissionDenied})
+		_ = open(c.next)
+		if err := open(); err == nil || client.IsDenial(err) != c.denied {
+			t.Errorf("after %#v: %v", c.next, err)
+		}
+	}
+}
+
 // A job learns why the cluster has denied the credential, although access to the upstream remains.
 func testDeniedCredential(s *stage) {
 	s.field("url")
