@@ -3,6 +3,7 @@ package target
 import (
 	"context"
 	"errors"
+	"net/http/httptrace"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -95,7 +96,8 @@ func (s Step) VisitAll(
 // index of that call, or -1, and the errors of the calls that it has started. If a call takes
 // longer than `patience`, it continues while the next one starts. The other calls are canceled, and
 // fail with ErrDown, once a call returns true. After all have started and one has returned, they
-// get two thirds of the time left in ctx. The caller must close what any of the calls has opened.
+// get two thirds of the time left in ctx, or none if their server has not accepted the TCP
+// connection. The caller must close what any of the calls has opened.
 func (s Step) FindFirst(
 	ctx context.Context, all []Address, patience time.Duration, visit func(ctx context.Context, i int) (bool, error),
 ) (first int, errs []error) {
@@ -104,13 +106,21 @@ func (s Step) FindFirst(
 	defer stop()
 	matches, errs, started := make([]bool, len(all)), make([]error, len(all)), 0
 	returned := make(chan struct{}, len(all))
+	var skipIfConnecting []func()
 	var visits sync.WaitGroup
 	for ; started < len(all) && found.Err() == nil; started++ {
 		i, done := started, make(chan struct{})
+		ctx, connecting := traceConnect(ctx)
+		skip, cancel := context.WithCancel(found)
+		skipIfConnecting = append(skipIfConnecting, func() {
+			if connecting() {
+				cancel()
+			}
+		})
 		visits.Go(func() {
 			defer close(done)
 			defer func() { returned <- struct{}{} }()
-			errs[i] = s.visitUntil(ctx, found, all[i], func(ctx context.Context) (err error) {
+			errs[i] = s.visitUntil(ctx, skip, all[i], func(ctx context.Context) (err error) {
 				matches[i], err = visit(ctx, i)
 				return err
 			})
@@ -127,8 +137,23 @@ func (s Step) FindFirst(
 		<-returned
 		limit()
 	}
+	for _, f := range skipIfConnecting {
+		f()
+	}
 	visits.Wait()
 	return slices.Index(matches, true), errs[:started]
+}
+
+// traceConnect returns a context for dialing, and a function that reports whether a dial is waiting
+// for the TCP handshake. It reports false for a name with several IP addresses, because the dial
+// can still succeed with the next one.
+func traceConnect(ctx context.Context) (_ context.Context, connecting func() bool) {
+	var waiting, several atomic.Bool
+	return httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{ // package net calls these for any protocol
+		DNSDone:      func(found httptrace.DNSDoneInfo) { several.CompareAndSwap(false, len(found.Addrs) > 1) },
+		ConnectStart: func(string, string) { waiting.Store(true) },
+		ConnectDone:  func(string, string, error) { waiting.Store(false) },
+	}), func() bool { return waiting.Load() && !several.Load() }
 }
 
 // newLimit returns a context that is canceled some time after the first call of start: two thirds

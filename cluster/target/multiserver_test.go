@@ -5,6 +5,8 @@ import (
 	"errors"
 	"net"
 	"slices"
+	"strings"
+	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -104,6 +106,36 @@ func TestRetrySkipped(t *testing.T) {
 			if passes != c.passes || errors.Is(err, ErrDown) != c.down || errors.Is(err, ErrSkipped) != c.skipped ||
 				ctx.Err() != nil {
 				t.Errorf("%s: %v after %d passes; context: %v", name, err, passes, ctx.Err())
+			}
+		})
+	}
+}
+
+// Next to a standby, FindFirst waits for a slow login, but not for a server that drops packets.
+func TestFindFirstSkipsUnreachableServer(t *testing.T) {
+	drops := net.Dialer{ControlContext: func(ctx context.Context, _, _ string, _ syscall.RawConn) error {
+		<-ctx.Done()
+		return ctx.Err()
+	}}
+	for _, order := range []string{"ds", "sd", "dsp", "pds", "spd"} { // drops packets, standby, slow primary
+		synctest.Test(t, func(t *testing.T) {
+			start := time.Now()
+			visit := func(ctx context.Context, i int) (bool, error) {
+				switch order[i] {
+				case 'd':
+					_, err := drops.DialContext(ctx, "tcp4", "192.0.2.1:1")
+					if took := time.Since(start); took > 2*Patience {
+						t.Errorf("%s: dialed for %v", order, took)
+					}
+					return false, err
+				case 'p':
+					time.Sleep(3 * Patience)
+				}
+				return order[i] == 'p', ctx.Err()
+			}
+			first, errs := Step{}.FindFirst(t.Context(), make([]Address, len(order)), Patience, visit)
+			if first != strings.Index(order, "p") || !errors.Is(errs[strings.Index(order, "d")], ErrDown) {
+				t.Errorf("%s: found %d: %v", order, first, errs)
 			}
 		})
 	}

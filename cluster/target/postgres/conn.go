@@ -59,7 +59,7 @@ func openSession(ctx context.Context, s target.Step, server server, l target.Log
 	}
 	c.Host, c.Port, c.Database, c.TLSConfig = server.Host, uint16(server.Port), server.database, server.TLS
 	c.User, c.Password = l.Username, string(l.Password.Reveal())
-	c.Fallbacks, c.ConnectTimeout, c.LookupFunc = nil, 0, outbound.KeepName
+	c.Fallbacks, c.ConnectTimeout, c.LookupFunc = nil, 0, server.lookup
 	c.RuntimeParams = map[string]string{"application_name": name, "client_encoding": "UTF8"}
 	c.MaxProtocolMessageBodyLen = maxMessageBytes
 	// After an error, the driver would connect again in the background to cancel the statement. A
@@ -68,7 +68,8 @@ func openSession(ctx context.Context, s target.Step, server server, l target.Log
 	var loginOver atomic.Bool
 	defer loginOver.Store(true)
 	c.DialFunc = func(ctx context.Context, network, address string) (net.Conn, error) {
-		if loginOver.Load() {
+		// If ctx is done, a dial error for the next address would make a slow server look down.
+		if loginOver.Load() || ctx.Err() != nil {
 			return nil, net.ErrClosed
 		}
 		return server.DialDatabase(ctx, network, address)
@@ -87,6 +88,20 @@ func openSession(ctx context.Context, s target.Step, server server, l target.Log
 		return nil, loginError(ctx, s, server, err, l.Username, exchange.authenticated())
 	}
 	return p, nil
+}
+
+// lookup returns the hosts that the driver tries in order, for example after a server has reported
+// that it is starting up. If the name has several addresses, the name itself comes first:
+// outbound.Dial skips an address that does not respond, whereas the driver would wait for it.
+func (s server) lookup(ctx context.Context, host string) ([]string, error) {
+	if s.Route() != outbound.Direct || !outbound.AllowlistOf(ctx).Unrestricted {
+		return outbound.KeepName(ctx, host) // the proxy or the allowlist needs the name
+	}
+	all, _ := outbound.LookupHost(ctx, host) // after an error, dialing the name reports it
+	if len(all) != 1 {
+		all = append([]string{host}, all...)
+	}
+	return all, nil
 }
 
 // openPrepared calls openSession, and then session.prepare. Use it for a session that will run

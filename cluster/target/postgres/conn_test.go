@@ -3,8 +3,12 @@ package postgres
 import (
 	"context"
 	"fmt"
+	"net"
+	"sync/atomic"
 	"testing"
 	"time"
+
+	"golang.org/x/net/dns/dnsmessage"
 
 	"github.com/hizo/hizo/cluster/target"
 	"github.com/hizo/hizo/cluster/target/servertest"
@@ -66,4 +70,55 @@ func TestSlowPrimaryIsFound(t *testing.T) {
 		t.Fatal(err)
 	}
 	s.close()
+}
+
+// If one address of a name accepts the connection but not the login, the next address is tried.
+func TestEachAddressOfANameIsTried(t *testing.T) {
+	old := net.DefaultResolver
+	defer func() { net.DefaultResolver = old }()
+	net.DefaultResolver = &net.Resolver{PreferGo: true, Dial: func(context.Context, string, string) (net.Conn, error) {
+		client, server := net.Pipe()
+		go serveTwoAddresses(server)
+		return client, nil
+	}}
+	var tried [2]atomic.Bool
+	port := 0
+	for i := range tried {
+		l, err := net.Listen("tcp4", fmt.Sprintf("127.0.0.%d:%d", i+2, port))
+		if err != nil {
+			t.Skip(err) // macOS has only one loopback address
+		}
+		defer l.Close()
+		port = l.Addr().(*net.TCPAddr).Port
+		go func() {
+			for conn, err := l.Accept(); err == nil; conn, err = l.Accept() {
+				tried[i].Store(true)
+				_ = conn.Close()
+			}
+		}()
+	}
+	at := server{Address: target.Address{Host: "db.test.", Port: port}}
+	_, err := openSession(t.Context(), target.Step{}, at, target.Login{Username: "rotator"}, "test")
+	if !tried[0].Load() || !tried[1].Load() {
+		t.Errorf("an address was not tried: %v", err)
+	}
+}
+
+// serveTwoAddresses responds to one DNS query with 127.0.0.2 and 127.0.0.3.
+func serveTwoAddresses(conn net.Conn) {
+	defer conn.Close()
+	var m dnsmessage.Message
+	query := make([]byte, 512)
+	if n, _ := conn.Read(query); n < 2 || m.Unpack(query[2:n]) != nil {
+		return
+	}
+	m.Response, m.Authoritative, m.Additionals = true, true, nil
+	for i := byte(2); i <= 3 && m.Questions[0].Type == dnsmessage.TypeA; i++ {
+		m.Answers = append(m.Answers, dnsmessage.Resource{
+			Header: dnsmessage.ResourceHeader{Name: m.Questions[0].Name, Class: dnsmessage.ClassINET},
+			Body:   &dnsmessage.AResource{A: [4]byte{127, 0, 0, i}},
+		})
+	}
+	response, _ := m.Pack()
+	_, _ = conn.Write(append([]byte{0, byte(len(response))}, response...))
 }

@@ -84,7 +84,7 @@ func (rotator) call(ctx context.Context, name string, a target.Attempt, f func(*
 // (see target.Step.VisitAll). Such nodes are treated as down.
 func (c *call) findHung(ctx context.Context) {
 	c.hung = make([]bool, len(c.nodes))
-	if len(c.hosts) < 2 {
+	if len(c.nodes) < 2 {
 		return
 	}
 	probe := func(ctx context.Context, i int, enough func()) error {
@@ -94,30 +94,41 @@ func (c *call) findHung(ctx context.Context) {
 		}
 		return err
 	}
-	for i, err := range c.VisitAll(ctx, c.hosts, len(c.hosts), target.Patience, probe) {
+	errs := c.VisitAll(ctx, slices.Concat(c.hosts, c.verifyAt), len(c.nodes), target.Patience, probe)
+	for i, err := range errs[:len(c.hosts)] {
 		c.hung[i] = errors.Is(err, target.ErrDown)
 	}
 }
 
-// withAdmin runs f as the administrator on the first reachable node. One node is enough, because
-// all nodes of a RabbitMQ cluster share their users.
+// withAdmin runs f as the administrator on the first node that responds. One node is enough,
+// because all nodes of a RabbitMQ cluster share their users.
 func (m rotator) withAdmin(ctx context.Context, name string, a target.Attempt, f func(*call) error) error {
-	return m.call(ctx, name, a, func(c *call) (err error) {
+	return m.call(ctx, name, a, func(c *call) error {
 		admin := target.AdminLogin(a.Admin)
 		if !admin.IsSet() {
 			return c.Permanent(
 				"set option admin to a secret with the fields username and password, of a user with the tag administrator")
 		}
-		for i, node := range c.nodes {
+		try := func(ctx context.Context, i int) (bool, error) {
 			if c.hung[i] {
-				continue
+				return false, c.Transient(target.ErrDown, "%s does not respond in time", c.nodes[i].Base.Host)
 			}
-			c.node = node
-			if _, err = c.adminRequest(ctx, http.MethodGet, "/api/users/NAME", admin.Username, nil); err == nil {
-				return f(c)
+			at := *c // the calls can overlap
+			at.node = c.nodes[i]
+			_, err := at.adminRequest(ctx, http.MethodGet, "/api/users/NAME", admin.Username, nil)
+			return err == nil, err
+		}
+		first, errs := c.FindFirst(ctx, slices.Concat(c.hosts, c.verifyAt), target.Patience, try)
+		if first >= 0 {
+			c.node = c.nodes[first]
+			return f(c)
+		}
+		for _, err := range slices.Backward(errs) {
+			if !errors.Is(err, target.ErrDown) {
+				return err
 			}
 		}
-		return err
+		return errs[0]
 	})
 }
 

@@ -42,10 +42,10 @@ type serverOptions struct {
 	ignored          []target.Address
 	networks         []netip.Prefix
 	// name of the disabled ACL user whose key patterns store the discovered server addresses
-	listUser string
-	save     string
-	// once the primary has responded, wait only briefly for the other servers
-	needsOnlyPrimary bool
+	listUser     string
+	save         string
+	skipsSlow    bool // once the primary has responded, wait only briefly for the other servers
+	needsPrimary bool // the call fails without a primary, so the replicas need no time of their own
 	// if set, runs on each server right after the login, without waiting for the other servers
 	afterLogin func(context.Context, *node) error
 }
@@ -122,8 +122,9 @@ func (g *group) each(f func(*node) error) (first error) {
 	return first
 }
 
-// connect logs in to the configured servers, then to the servers that those report, and so on. The
-// returned group always contains at least one primary or at least one error.
+// connect logs in to the configured servers and those that the sentinels report, then to the
+// servers that all those report, and so on. The returned group always contains at least one primary
+// or at least one error.
 func (r serverOptions) connect(ctx context.Context, s target.Step, admin target.Value) *group {
 	ctx, cancel := context.WithCancel(ctx)
 	g := &group{cancel: cancel}
@@ -137,17 +138,18 @@ func (r serverOptions) connect(ctx context.Context, s target.Step, admin target.
 	if err != nil {
 		g.errs = append(g.errs, err)
 	}
-	visit := func(all []target.Address, found bool) {
+	visit := func(named, found []target.Address) {
+		all := slices.Concat(named, found)
 		servers := make([]*node, len(all))
 		optional := 0
-		if r.needsOnlyPrimary {
+		if r.skipsSlow {
 			optional = len(all)
 		}
 		one := func(ctx context.Context, i int, enough func()) (err error) {
-			if g.hasPrimary() || len(g.servers) > 0 && optional == 0 {
+			if g.hasPrimary() || len(g.servers) > 0 && !r.needsPrimary {
 				enough() // leave time for the servers of the earlier rounds
 			}
-			servers[i], err = r.visit(ctx, s, all[i], found, target.AdminLogin(admin))
+			servers[i], err = r.visit(ctx, s, all[i], i >= len(named), target.AdminLogin(admin))
 			if err == nil && r.afterLogin != nil {
 				err = r.afterLogin(ctx, servers[i])
 			}
@@ -158,9 +160,14 @@ func (r serverOptions) connect(ctx context.Context, s target.Step, admin target.
 		}
 		for i, err := range s.VisitAll(ctx, all, optional, target.Patience, one) {
 			if server := servers[i]; server != nil {
+				same := func(other *node) bool { return other.remote == server.remote }
+				if i >= len(named) && slices.ContainsFunc(g.servers, same) {
+					server.close()
+					continue
+				}
 				g.servers, seen[server.remote] = append(g.servers, server), true
 				discovered = append(append(discovered, server.neighbors...), server.stored...)
-			} else if found || len(all) > 1 {
+			} else if i >= len(named) || len(named) > 1 {
 				err = target.Annotate(err, nil,
 					fmt.Sprintf("; if no job uses %s any more, add it to option ignore", all[i]))
 			}
@@ -169,12 +176,11 @@ func (r serverOptions) connect(ctx context.Context, s target.Step, admin target.
 			}
 		}
 	}
-	visit(slices.DeleteFunc(slices.Clone(r.named), r.ignores), false)
 	limit := maxServers
 	if !outbound.AllowlistOf(ctx).Unrestricted {
 		limit = outbound.MaxDestinations
 	}
-	for len(discovered) > 0 {
+	for named := slices.DeleteFunc(slices.Clone(r.named), r.ignores); len(named)+len(discovered) > 0; named = nil {
 		var next []target.Address
 		for _, text := range discovered {
 			a, ok := r.like.WithHost(text)
@@ -184,6 +190,7 @@ func (r serverOptions) connect(ctx context.Context, s target.Step, admin target.
 			if !ok || !hostPattern.MatchString(a.Host) || len(g.found) == limit {
 				g.errs = append(g.errs,
 					s.Permanent("the servers name an address that is not valid, or more than %d: list them in option host, and set servers=named", limit))
+				visit(named, nil)
 				return g
 			}
 			if g.found = append(g.found, a.String()); !seen[a.String()] {
@@ -191,7 +198,7 @@ func (r serverOptions) connect(ctx context.Context, s target.Step, admin target.
 			}
 		}
 		discovered = nil
-		visit(next, true)
+		visit(named, next)
 	}
 	if g.errs == nil && !g.hasPrimary() {
 		g.errs = append(g.errs, s.Permanent("each of the servers is a replica: add the primary to option host"))

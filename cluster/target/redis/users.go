@@ -57,7 +57,7 @@ func beginUserCall(ctx context.Context, u target.User, name string) (*userCall, 
 	if err := c.Begin("redis", name, u, err); err != nil {
 		return nil, nil, err
 	}
-	c.needsOnlyPrimary = true
+	c.skipsSlow, c.needsPrimary = true, name != "drop" && name != "renew"
 	if name == "drop" {
 		// Revoke access at once. Drop repeats this after it has stopped any delayed Create.
 		c.afterLogin = func(ctx context.Context, s *node) error {
@@ -109,6 +109,10 @@ func (users) Create(ctx context.Context, u target.User) error {
 
 // Renew only checks that the user still exists on a server. Redis users have no expiry to extend.
 func (users) Renew(ctx context.Context, u target.User) error {
+	return target.RetrySkipped(ctx, func(ctx context.Context) error { return findUser(ctx, u) })
+}
+
+func findUser(ctx context.Context, u target.User) error {
 	c, g, err := beginUserCall(ctx, u, "renew")
 	if err != nil {
 		return err

@@ -1,8 +1,14 @@
 package redis_test
 
 import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"net"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/hizo/hizo/cluster/target"
 	"github.com/hizo/hizo/cluster/target/redis"
@@ -59,5 +65,44 @@ func TestRedisUsersDryRun(t *testing.T) {
 		if db.Do(t, "ACL", "GETUSER", "hizo_test") != nil {
 			t.Fatalf("%s: the user remains", c.want)
 		}
+	}
+}
+
+// A hung server must leave time for the servers that respond, however Hizo learns of either.
+func TestHungServerLeavesTime(t *testing.T) {
+	t.Parallel()
+	hung, err := net.Listen("tcp4", servertest.Host+":0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer hung.Close()
+	db := servertest.StartRedis(t)
+	sentinel := servertest.StartRedis(t, "--sentinel")
+	sentinel.Do(t, "SENTINEL", "MONITOR", "main", servertest.Host, db.Port, 1)
+	u := target.User{
+		Name: "hizo_test", Password: target.NewPassword(32), Admin: targettest.Login(db.User, db.Password),
+		Config: targettest.With(db.Config(), "rules", "+ping"),
+	}
+	run := func(f func(context.Context, target.User) error, u target.User) error {
+		ctx, cancel := context.WithTimeout(t.Context(), 8*time.Second) // less than the timeout of a command
+		defer cancel()
+		return f(ctx, u)
+	}
+	found := u
+	found.Config = targettest.With(maps.Clone(u.Config), "host", hung.Addr().String())
+	found.Config["sentinels"], found.Config["master"] = fmt.Sprint(servertest.Host, ":", sentinel.Port), "main"
+	found.Admin = targettest.Login(db.User, db.Password)
+	login := targettest.Login(sentinel.User, sentinel.Password)
+	found.Admin["sentinel_username"], found.Admin["sentinel_password"] = login["username"], login["password"]
+	if err := run(redis.NewUsers().Create, found); err != nil {
+		t.Errorf("create with a sentinel and a hung host: %v", err)
+	}
+	db.Do(t, "REPLICAOF", servertest.Host, hung.Addr().(*net.TCPAddr).Port)
+	db.Do(t, "ACL", "SETUSER", u.Name)
+	if err := run(redis.NewUsers().Renew, u); err != nil {
+		t.Errorf("renew at the replica of a hung primary: %v", err)
+	}
+	if err := run(redis.NewUsers().Drop, u); !errors.Is(err, target.ErrPartial) {
+		t.Errorf("drop at the replica of a hung primary: %v, want ErrPartial", err)
 	}
 }
