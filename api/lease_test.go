@@ -248,7 +248,7 @@ func leaseFailuresInTheStatus(t *testing.T, l *leases) {
 	l.putAdmin("flaky", "boss")
 	putRole := func() { l.must(l.putRole("flaky")) }
 	putRole()
-	owner := l.User("olga", "PipelineOwner")
+	owner := l.User("paul", "PipelineOwner")
 	failing := func(as *apitest.Session) (items []string) {
 		for _, item := range must(as.Overview().GetOverview(ctx, &hizov1.GetOverviewRequest{})).Items {
 			if slices.Contains([]string{"ml/db", "ml/direct", "ml/proxied"}, item.Name) {

@@ -84,7 +84,9 @@ func (e *experiment) share(how string) {
 	}
 }
 
-func (e *experiment) run(steps int) {
+// watch opens team b's watches on both clusters. The returned function closes and compares them.
+// If `merged` is true, consecutive resyncs count as one.
+func (e *experiment) watch(merged bool) (compare func()) {
 	watches := []call{
 		{who: lead, method: "WatchService/Watch", request: `filters{vault:"team-b" prefix:true}`},
 		{who: runner, method: "WatchService/Watch", request: `pipeline:true`},
@@ -95,6 +97,23 @@ func (e *experiment) run(steps int) {
 		open = append(open, [2]func() *response{e.pair[0].b.open(c), e.pair[1].b.open(c)})
 	}
 	settle()
+	return func() {
+		settle()
+		e.compareValues()
+		for i, finish := range open {
+			with, without := finish[0]().without(e.shared), finish[1]().without(e.shared)
+			if merged {
+				with, without = resyncs.ReplaceAllString(with, "$1"), resyncs.ReplaceAllString(without, "$1")
+			}
+			e.equal(watches[i], with, without)
+		}
+	}
+}
+
+var resyncs = regexp.MustCompile(`( ?\{"position":\{"resync":true}})+`)
+
+func (e *experiment) run(steps int) {
+	compare := e.watch(false)
 	for step := 0; step < steps && !e.t.Failed(); step++ {
 		for range 3 {
 			e.attack(e.draw(e.rows))
@@ -109,17 +128,16 @@ func (e *experiment) run(steps int) {
 		e.observe(e.draw(e.rows))
 		e.compareValues()
 	}
-	// Have b read everything, and use each of its objects once more.
+	compare()
+	// Have b read everything, and use each of its objects once more. Team a sends nothing now. These
+	// calls follow each other without a pause, so a watch may report several with one resync.
+	compare = e.watch(true)
 	for _, r := range e.rows {
 		if !e.t.Failed() {
 			e.observe(r, cmp.Or(r.by, lead))
 		}
 	}
-	settle()
-	e.compareValues()
-	for i, finish := range open {
-		e.equal(watches[i], finish[0]().without(e.shared), finish[1]().without(e.shared))
-	}
+	compare()
 }
 
 // draw picks a random row (a request from the test table) and a caller to send it. The caller is
