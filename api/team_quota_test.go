@@ -320,6 +320,23 @@ func TestQuotaExemptsOnlyRemovals(t *testing.T) {
 	}
 }
 
+// A revocation that removes nothing still writes to every node's disk, so it cannot be free.
+func TestQuotaExemptionHasARateLimit(t *testing.T) {
+	t.Parallel()
+	slow := func(burst int) limit.Rate { return limit.Rate{Every: time.Hour, Burst: burst} }
+	q := startQuotaTeams(t, api.Limits{Rates: ratelimit.Config{Vault: slow(100), Removals: slow(5)}})
+	n := 0
+	for ; n < 100; n++ {
+		_, err := q.lena.Secrets().Delete(t.Context(), &hizov1.ChangeVersionsRequest{Vault: "a", Path: "missing"})
+		if apitest.Reason(err) == hizov1.ReasonRateLimited {
+			break
+		}
+	}
+	if n != 10+5 {
+		t.Errorf("lena sent %d deletions, want the vault's 10 and 5 more", n)
+	}
+}
+
 func TestQuotaOfPools(t *testing.T) {
 	t.Parallel()
 	for name, limits := range map[string]api.Limits{"watches": {Watchers: 20}, "streams": {OpenStreams: 20}} {

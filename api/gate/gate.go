@@ -519,7 +519,7 @@ func (g *Gate) fail(ctx context.Context, c *Call, a *Attempt, verdicts []*verdic
 			// Audit only the error's reason code, which comes from a fixed set. If the request is
 			// invalid, also drop the record's detail text, because it may quote user input.
 			if reason == hizov1.ReasonInvalid {
-				audits[i].Detail = a.withAuthority(&a.Subjects[i], "")
+				audits[i].Detail = a.withAuthority(&a.Subjects[i], true, "")
 			}
 			audits[i].Decision, audits[i].Detail = fsm.Failed, appendReason(audits[i].Detail, "not applied: "+reason)
 		}

@@ -231,10 +231,11 @@ const asPipeline = "as pipeline "
 
 // withAuthority prefixes the detail text of an audit record with the source of a user's access: "as
 // pipeline VAULT/NAME via group/NAME: DETAIL". The pipeline is the one that the user asked to run.
-// The group is the one whose permission the user relied on. Either part can be absent.
-func (a *Attempt) withAuthority(t *Subject, detail string) string {
+// An allowed action names it only if the user may run it. The group is the one whose permission the
+// user relied on. Either part can be absent.
+func (a *Attempt) withAuthority(t *Subject, allowed bool, detail string) string {
 	var prefix string
-	if a.run != nil && a.run.named != "" && a.run.who.Kind == name.KindUser {
+	if a.run != nil && a.run.named != "" && a.run.who.Kind == name.KindUser && (!allowed || a.run.Name != "") {
 		prefix = asPipeline + a.run.named
 	}
 	if group := a.groupFor(t); group != "" {

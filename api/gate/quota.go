@@ -131,10 +131,13 @@ func (g *Gate) chargeVault(c *Call, a *Attempt, allowed bool) error {
 		return nil
 	}
 	err := g.limiter.AllowVaultRequest(vault, account.quota, n, job, g.clock())
+	if allowed && err != nil && (c.Removes || slices.Contains(removingActions, t.Action)) {
+		err = g.limiter.Principal(a.Caller.Name).AllowRemoval(g.clock())
+	}
 	switch {
 	case !allowed:
 		a.overQuota = err != nil // the client must still get the denial
-	case err != nil && !c.Removes && !slices.Contains(removingActions, t.Action):
+	case err != nil:
 		g.throttle.countRateLimited(a, fsm.Failed)
 		g.metrics.rateLimited.Inc()
 		return err

@@ -101,7 +101,7 @@ func (a *Attempt) publicAudit(c *Call, t *Subject, v *verdict) fsm.Audit {
 	if c.Detail != "" {
 		audit.Detail = strings.TrimLeft(audit.Detail+" "+c.Detail, " ")
 	}
-	audit.Detail, audit.Generation = a.withAuthority(t, audit.Detail), a.Cluster.AuditGeneration
+	audit.Detail, audit.Generation = a.withAuthority(t, v.decision.Allowed, audit.Detail), a.Cluster.AuditGeneration
 	return audit
 }
 

@@ -30,6 +30,9 @@ type Config struct {
 	// Denials limits how many of a principal's denied calls get their own audit record. Further
 	// denied calls only increment a counter.
 	Denials limit.Rate
+	// Removals limits a principal's deletions and revocations while its vault is over its request
+	// rate. They are exempt from that rate, although they may remove nothing.
+	Removals limit.Rate
 	// Unprivileged limits the rate of audit records for a principal that has no role and has not
 	// used any permission in the last hour. It applies in addition to Self and Denials.
 	Unprivileged limit.Rate
@@ -43,6 +46,7 @@ func (c Config) WithDefaults() Config {
 	c.Vault = cmp.Or(c.Vault, limit.Rate{Every: 20 * time.Microsecond, Burst: 20_000})
 	c.Self = cmp.Or(c.Self, limit.Rate{Every: 100 * time.Millisecond, Burst: 50})
 	c.Denials = cmp.Or(c.Denials, limit.Rate{Every: 200 * time.Millisecond, Burst: 50})
+	c.Removals = cmp.Or(c.Removals, limit.Rate{Every: 10 * time.Millisecond, Burst: 20_000})
 	c.Unprivileged = cmp.Or(c.Unprivileged, limit.Rate{Every: 10 * time.Second, Burst: 5000})
 	c.Logins.Every = cmp.Or(c.Logins.Every, 10*time.Millisecond)
 	c.Logins.Burst = cmp.Or(c.Logins.Burst, 20_000)
@@ -199,7 +203,7 @@ func (l *Limiter) AllowVaultRequest(vault string, quota uint32, n int, job bool,
 
 // Principal holds the rate limits of one user or workload. All its tokens share them.
 type Principal struct {
-	requests, self, denials, logins *rate.Limiter
+	requests, self, denials, logins, removals *rate.Limiter
 	// records and counts are token buckets with the rate Config.Unprivileged. `records` limits the
 	// audit records of individual calls. `counts` limits the summary records that report how many
 	// calls were rejected. They are separate, so that individual records cannot use up the tokens
@@ -222,7 +226,7 @@ func (l *Limiter) Principal(name string) *Principal {
 		}
 		p = &Principal{
 			requests: l.config.Principal.Limiter(), self: l.config.Self.Limiter(), denials: l.config.Denials.Limiter(),
-			logins:  l.config.Logins.Limiter(),
+			logins: l.config.Logins.Limiter(), removals: l.config.Removals.Limiter(),
 			records: l.config.Unprivileged.Limiter(), counts: l.config.Unprivileged.Limiter(),
 		}
 		l.principals[name] = p
@@ -232,6 +236,9 @@ func (l *Limiter) Principal(name string) *Principal {
 
 // AllowRequest counts one request against the principal's rate limit.
 func (p *Principal) AllowRequest(now time.Time) error { return take(p.requests, now) }
+
+// AllowRemoval counts one deletion or revocation against Config.Removals.
+func (p *Principal) AllowRemoval(now time.Time) error { return take(p.removals, now) }
 
 // AllowSelfService counts a request that needs no permission against a separate, stricter rate
 // limit. Without that limit, even a principal that has no role could flood the audit log.

@@ -87,7 +87,8 @@ func TestAllowlistTellsDNSFailureFromDenial(t *testing.T) {
 	expect := func(address, want string, unresolved bool) {
 		t.Helper()
 		_, dialed := Dial(WithAllowlist(t.Context(), list), HTTPS, address)
-		for _, err := range []error{dialed, list.Check(t.Context(), address)} {
+		_, direct := Dial(WithAllowlist(t.Context(), list), Direct, address)
+		for _, err := range []error{dialed, direct, list.Check(t.Context(), address)} {
 			if err == nil || IsUnresolved(err) != unresolved || !strings.Contains(err.Error(), want) ||
 				!strings.Contains(err.Error(), "--allow "+address) || strings.Contains(err.Error(), "internal") {
 				t.Errorf("%s: got %v, want %q", address, err, want)

@@ -147,7 +147,13 @@ func dial(
 	case route == Direct && unchecked:
 		return connect(ctx, address, nil)
 	case route == Direct:
-		return connect(ctx, address, check)
+		conn, err := connect(ctx, address, check)
+		if dns, ok := errors.AsType[*net.DNSError](err); ok && !list.Unrestricted && !list.hasServer(address) {
+			denied := list.lacks(address) // do not reveal which names exist, or the name server
+			denied.Unresolved = !dns.IsNotFound && denied.Missing != nil
+			return fail(denied)
+		}
+		return conn, err
 	}
 	to := address
 	if !list.Unrestricted && !list.hasServer(address) {

@@ -68,8 +68,11 @@ func (c *pipelineCheck) newestRuns(
 		if err != nil {
 			return nil, err
 		}
+		if !c.isOfPipeline(rec) { // anyone can name the pipeline in a call, which must not hide its runs
+			continue
+		}
 		// A record without a resource only counts rate-limited calls, so it describes no run.
-		if rec.Resource != "" && c.isOfPipeline(rec) {
+		if rec.Resource != "" {
 			run := &checkedRun{TimeUnix: rec.Time / 1000, Principal: rec.Principal, Sequence: rec.Seq}
 			if key := [2]string{rec.Principal, describe(rec, run)}; !seen[key] {
 				seen[key], runs = true, append(runs, run)

@@ -59,7 +59,7 @@ type DiskStatus struct {
 
 // Describe returns a message for operators.
 func (d DiskStatus) Describe() string {
-	return fmt.Sprintf("%d MiB are free in the file system of data_dir, and %d MiB are reserved: free some space there. This node then goes on by itself",
+	return fmt.Sprintf("%d MiB are free in the file system of data_dir, and %d MiB are reserved: free some space or inodes there. This node then goes on by itself",
 		d.Free>>20, d.Reserve>>20)
 }
 

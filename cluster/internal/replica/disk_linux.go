@@ -10,13 +10,23 @@ import (
 )
 
 // diskSpace returns how many bytes a process without privileges may still write below dir, and the
-// size of the file system.
+// size of the file system. A file system that runs out of inodes is full too, so each free inode
+// counts as at most 1 MiB.
 func diskSpace(dir string) (free, total uint64, err error) {
 	var s unix.Statfs_t
 	if err := unix.Statfs(dir, &s); err != nil {
 		return 0, 0, fmt.Errorf("statfs %s: %w", dir, err)
 	}
-	return s.Bavail * uint64(s.Frsize), s.Blocks * uint64(s.Frsize), nil
+	return freeBytes(&s), s.Blocks * uint64(s.Frsize), nil
+}
+
+func freeBytes(s *unix.Statfs_t) uint64 {
+	const manyInodes = 4096
+	free := s.Bavail * uint64(s.Frsize)
+	if s.Files > 0 && s.Ffree < manyInodes { // Files is 0 if inodes are allocated on demand, as in Btrfs
+		return min(free, s.Ffree<<20)
+	}
+	return free
 }
 
 // allocate reserves disk space for a file without writing to it. It fails if the file system is

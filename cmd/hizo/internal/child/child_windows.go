@@ -121,7 +121,7 @@ type Streams struct{ In, Out, Err *os.File }
 
 // Supervisor starts a child, and keeps this process alive until the child has exited.
 type Supervisor struct {
-	PassIgnored bool // ignored on Windows
+	Sends []os.Signal // ignored on Windows
 
 	streams Streams
 	signals chan os.Signal

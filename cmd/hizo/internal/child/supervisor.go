@@ -5,6 +5,7 @@ package child
 import (
 	"os"
 	"os/signal"
+	"slices"
 	"sync"
 	"syscall"
 	"time"
@@ -19,9 +20,9 @@ type Streams struct{ In, Out, Err *os.File }
 // Supervisor starts children one after another. It gives each the terminal and the signals of this
 // process.
 type Supervisor struct {
-	// PassIgnored makes children ignore SIGHUP and SIGINT if these signals were ignored when this
-	// process started, as under nohup.
-	PassIgnored bool
+	// Sends lists the signals that the caller sends to children. If SIGHUP or SIGINT is ignored in
+	// this process, as under nohup, children ignore it too, unless Sends lists it.
+	Sends []os.Signal
 
 	ignored []os.Signal
 	streams Streams
@@ -118,11 +119,11 @@ func (k *Supervisor) Start(cmd Command) (*Child, error) {
 	}
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	if k.PassIgnored && len(k.ignored) > 0 {
-		signal.Ignore(k.ignored...)
+	if inherited := slices.DeleteFunc(slices.Clone(k.ignored), k.sends); len(inherited) > 0 {
+		signal.Ignore(inherited...)
 		// Once the child has inherited the "ignore" setting, catch these signals again. They must
 		// still be forwarded, because the child may install a handler for them.
-		defer signal.Notify(k.signals, k.ignored...)
+		defer signal.Notify(k.signals, inherited...)
 	}
 	// env must not be nil, or the child would inherit this process's environment.
 	env := append([]string{}, cmd.Env...)
@@ -185,6 +186,8 @@ func (c *Child) connect(files []*os.File, attr *syscall.SysProcAttr) (theirs []*
 	return theirs, nil
 }
 
+func (k *Supervisor) sends(sig os.Signal) bool { return slices.Contains(k.Sends, sig) }
+
 func (k *Supervisor) newest() *Child {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -209,6 +212,7 @@ func (k *Supervisor) Forward(sig os.Signal) {
 		c.outputs.terminating.Store(true)
 	}
 	switch {
+	case n == unix.SIGHUP && k.sends(sig) && slices.Contains(k.ignored, sig): // nohup must protect the child
 	case n == unix.SIGWINCH && c.pty != nil: // resizing the PTY makes the kernel send SIGWINCH to the child
 		c.resize()
 	case n == unix.SIGTSTP:

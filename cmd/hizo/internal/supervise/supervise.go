@@ -88,6 +88,7 @@ func Run(ctx context.Context, cfg Config) (child.Status, error) {
 	if cfg.Stop == 0 {
 		cfg.Stop = syscall.SIGTERM
 	}
+	cfg.Supervisor.Sends = []os.Signal{cfg.Stop, cfg.OnChange.Signal}
 	s := &supervision{Config: cfg}
 	s.First = nil // keep no copy of the values
 	if err := s.start(cfg.First); err != nil {

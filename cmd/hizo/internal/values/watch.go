@@ -154,8 +154,11 @@ func (c *Cluster) affectsValues(t watchEvent) bool {
 				return true
 			}
 		}
+	// A new version can push a pinned version out of the secret's history.
 	case client.ChangePut, client.ChangePromoted:
-		return ours && t.Version != have
+		return ours && t.Version != have || c.pinned[t.Vault+"/"+t.Path]
+	case client.ChangeRotation:
+		return c.pinned[t.Vault+"/"+t.Path]
 	case client.ChangeDeleted, client.ChangeUndeleted, client.ChangeDestroyed:
 		return ours || c.pinned[t.Vault+"/"+t.Path]
 	case client.ChangePipeline:

@@ -191,6 +191,10 @@ func TestDestroyedWhileNoWatchOpens(t *testing.T) {
 	for range 2 {
 		c.Await("the start of a watch", func() bool { return sources["reopened"].Await(ctx) == nil })
 	}
+	c.Put("ml", "db", "password", "second")
+	if err := sources["reopened"].Await(ctx); err != nil {
+		t.Fatalf("a new version can remove the pinned one, but caused no fetch: %v", err)
+	}
 	rejected.Store(train.Principal)
 	for conn := range conns.Range {
 		_ = conn.(net.Conn).Close()

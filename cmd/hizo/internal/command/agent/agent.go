@@ -55,7 +55,11 @@ func (c *Cmd) Run(s *cli.Session) error {
 	// Do not exit on SIGHUP. The agent has nothing to reload, because it picks up changed secrets
 	// automatically. If the agent runs a command, the supervisor forwards the signal to that
 	// command.
+	nohup := signal.Ignored(syscall.SIGHUP)
 	daemon.HandleSignals(func() { log.Info("SIGHUP: the agent keeps running") })
+	if nohup {
+		signal.Ignore(syscall.SIGHUP) // so that the command inherits this setting
+	}
 	ctx := s.Ctx
 	if cfg.Command == nil { // an agent that runs a command forwards these signals to that command instead
 		var stop context.CancelFunc

@@ -178,10 +178,6 @@ func (c *Cmd) supervise(
 		cfg.Updates = values.Follow(ctx, source, false, s.Note)
 	}
 	cfg.Supervisor = child.NewSupervisor(child.Streams{In: s.Stdin, Out: s.Stdout, Err: s.Stderr})
-	// If SIGHUP or SIGINT was ignored when this process started, as under nohup, let the command
-	// ignore it too. Do not do so for --watch with an --on-change action, because that action may
-	// need to send these signals to the command.
-	cfg.Supervisor.PassIgnored = c.Hold || cfg.OnChange.Kind == supervise.Keep
 	defer cfg.Supervisor.Close()
 	return supervise.Run(ctx, cfg)
 }
