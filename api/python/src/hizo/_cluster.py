@@ -54,6 +54,7 @@ class Cluster(Endpoint):
         self._next = addrs[0]
         self._turn = 0
         self._cacert = cacert
+        self._tls: ssl.SSLContext | None = None
         self._token_file = token_file
         self._pipeline = pipeline
         self._renew_at = 0, 0.0  # the token's hash, and the time
@@ -88,30 +89,47 @@ class Cluster(Endpoint):
     def address(self) -> str:
         return self._next
 
-    def connect(self, address: str, timeout: float, call: Call) -> socket.socket:
+    def _context(self) -> ssl.SSLContext:
+        """Reads the CA file each time, and uses its last content while it can't be read."""
         tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)  # it trusts none of the system's CAs
         tls.minimum_version = ssl.TLSVersion.TLSv1_3
         tls.hostname_checks_common_name = False  # as in the Go client
         tls.set_alpn_protocols(["http/1.1", JOB_PROTOCOL])
         try:
             tls.load_verify_locations(self._cacert)
+            self._tls = tls
         except OSError as error:
-            raise Invalid("INVALID", f"the CA in {self._cacert} can't be read: {error}", "correct HIZO_CACERT") from None
-        with _proxy.connect(address, self._configured, min(timeout, _CONNECT_TIMEOUT)) as plain:
-            plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            secure = TLSSocket(plain, tls)
+            if not self._tls:
+                raise Invalid("INVALID", f"the CA in {self._cacert} can't be read: {error}", "correct HIZO_CACERT") from None
+        return self._tls
+
+    def connect(self, address: str, timeout: float, call: Call) -> socket.socket:
+        tls = self._context()
+        timeout = min(timeout, _CONNECT_TIMEOUT * 2**call.slow_connects)
         try:
-            secure.handshake(min(timeout, _CONNECT_TIMEOUT * 2**call.slow_handshakes), call)
+            plain, peer = _proxy.connect(address, self._configured, timeout)
         except TimeoutError:
+            call.slow_connects += 1  # the node, the proxy or the link may only be slow, so wait longer next time
+            raise
+        with plain:
+            secure = TLSSocket(plain, peer, tls)
+        try:
+            secure.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            secure.handshake(timeout, call)
+        except BaseException as error:
             secure.close()
+            self.avoid(secure)
+            if not isinstance(error, TimeoutError):
+                raise
             self._leave(address)
-            call.slow_handshakes += 1  # the node or the link may only be slow, so wait longer next time
+            call.slow_connects += 1
             message = f"{address} did not finish the TLS handshake in time: it is overloaded or hangs, or the link is slow"
             raise Unavailable("TIMEOUT", message, "try again, or allow more time, and run `hizo status`") from None
-        except BaseException:
-            secure.close()
-            raise
         return secure
+
+    def avoid(self, connected: socket.socket) -> None:
+        assert isinstance(connected, TLSSocket)
+        _proxy.avoid(connected.peer)
 
     def error_from(self, address: str, status: int, payload: Any, call: Call) -> Error:
         info = (payload.get("details") or [{}])[0].get("debug", {})

@@ -46,7 +46,7 @@ class Call:
         self.queue_end = self._began + QUEUE_TIMEOUT if timeout is None else self.end
         self.retry_after: float | None = None  # seconds; set if a rate limit makes the last attempt wait
         self.busy = False  # whether the node has rejected the last attempt only because of its load
-        self.slow_handshakes = 0  # number of TLS handshakes that have timed out
+        self.slow_connects = 0  # number of timeouts in TCP connects, proxy tunnels and TLS handshakes
         self._random = os.urandom(10).hex()
 
     def data(self) -> bytes | None:
@@ -96,6 +96,9 @@ class Endpoint(ABC):
     @abstractmethod
     def unreachable(self, address: str, why: str) -> Error:
         """Returns the error for an attempt without a response."""
+
+    def avoid(self, connected: socket.socket) -> None:  # noqa: B027
+        """Notes that the server at the other end could not serve an attempt."""
 
     def headers(self, call: Call) -> dict[str, str]:
         return {"Content-Type": "application/json"}
@@ -176,6 +179,8 @@ class Endpoint(ABC):
                 if connection and isinstance(broken, TimeoutError):
                     message = f"{address} did not respond in time: it is overloaded, hangs, or waits for other nodes"
                     error = Unavailable("TIMEOUT", message, "try again, or allow more time, and run `hizo status`")
+        if connection and isinstance(error, Unavailable) and not call.busy:
+            self.avoid(connection.socket)
         raise error  # outside of the handler, because the error that it caught may hold a part of the response
 
 

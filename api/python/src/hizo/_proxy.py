@@ -1,7 +1,6 @@
 """Connections to the cluster through the forward proxy in HTTPS_PROXY, by the same rules as the hizo command."""
 
 import base64
-import contextlib
 import ipaddress
 import os
 import re
@@ -13,12 +12,17 @@ from urllib.parse import unquote, urlsplit
 from . import _fork
 from ._errors import Invalid
 
+Peer = tuple[str, int]  # an IP address and a port
+
 _MAX_RESPONSE = 16 << 10  # bytes
 _LOCAL_NAME = r"(.*\.)?(localhost|\d+|0x[\da-f]*)\.?"
 _IP_ADDRESS = r"[\d.]+|.*:.*"
 _LOOKUP_WAIT = 0.25  # seconds
+_FIRST_LOOKUP_WAIT = 2  # seconds, for a name without known IP addresses; a slower lookup serves a later attempt
+_MAX_FAILED = 256
 _last_ips: dict[str, list[str]] = {}  # by host name; a forked child keeps them
-_lookups: _fork.PerProcess[dict[str, threading.Thread]] = _fork.PerProcess(dict)  # the running ones, by host name
+_failed: list[Peer] = []  # the latest failure last
+_lookups: "_fork.PerProcess[dict[str, _Lookup]]" = _fork.PerProcess(dict)  # the running ones, by host name
 
 
 def _variable(name: str) -> str:
@@ -87,56 +91,83 @@ def _authorization() -> bytes:
     return b"Proxy-Authorization: Basic %s\r\n" % base64.b64encode(login.encode())
 
 
-def _resolve(host: str) -> list[str]:
-    ips = _last_ips[host] = [str(info[4][0]) for info in socket.getaddrinfo(host, None, 0, socket.SOCK_STREAM)]
-    return ips
+class _Lookup(threading.Thread):
+    def __init__(self, host: str) -> None:
+        super().__init__(name=f"hizo resolve {host}", daemon=True)
+        self._host = host
+        self.done = threading.Event()  # unlike join(), it works before the thread has started
+        self.problem = "DNS did not respond in time"
+
+    def run(self) -> None:
+        try:
+            _last_ips[self._host] = [str(info[4][0]) for info in socket.getaddrinfo(self._host, None, 0, socket.SOCK_STREAM)]
+        except (OSError, ValueError) as error:
+            self.problem = str(error)
+        finally:
+            del _lookups()[self._host]
+            self.done.set()
 
 
-def _look_up(host: str) -> None:
-    with contextlib.suppress(OSError, ValueError):
-        _resolve(host)
-    del _lookups()[host]
+def _resolve(host: str, others: set[str], timeout: float) -> list[str]:
+    """Returns the host's IP addresses, or its last ones while DNS fails or hangs. That is safe, because TLS verifies the node.
 
-
-def _refresh(hosts: set[str]) -> None:
-    """Resolves host names in threads, unless a lookup is still running. If DNS works, no thread outlives the call."""
-    started, end = [], time.monotonic() + _LOOKUP_WAIT
-    for host in hosts:
-        thread = threading.Thread(target=_look_up, args=[host], name=f"hizo resolve {host}", daemon=True)
-        if not re.fullmatch(_IP_ADDRESS, host) and _lookups().setdefault(host, thread) is thread:
-            try:
-                thread.start()
-                started.append(thread)
-            except RuntimeError:  # the interpreter is exiting, or has too many threads
-                del _lookups()[host]
-    for thread in started:
-        thread.join(end - time.monotonic())
-
-
-def _connect_directly(host: str, port: int, timeout: float, others: list[str]) -> socket.socket:
-    """Uses the host's last IP addresses while DNS fails or hangs. That is safe, because TLS verifies the node.
-
-    It also resolves the hosts of the other addresses, so that failover works during a later DNS outage.
+    It also resolves the other hosts, so that failover works during a later DNS outage. If DNS works, no thread outlives the call.
     """
-    _refresh({host, *(_split(other)[0] for other in others)})
-    *first, last = _last_ips.get(host) or _resolve(host)
-    for ip in first:
-        with contextlib.suppress(OSError):
-            return socket.create_connection((ip, port), timeout)
-    return socket.create_connection((last, port), timeout)
+    lookups, started, began = {}, [], time.monotonic()
+    for name in {host, *others}:
+        if not re.fullmatch(_IP_ADDRESS, name):
+            lookups[name] = _lookups().setdefault(name, new := _Lookup(name))
+            try:
+                if lookups[name] is new:
+                    new.start()
+                    started.append(new)
+            except RuntimeError:  # the interpreter is exiting, or has too many threads
+                if name == host and host not in _last_ips:
+                    new.run()
+                else:
+                    del _lookups()[name]
+    if host in lookups and host not in _last_ips:
+        lookups[host].done.wait(min(timeout, _FIRST_LOOKUP_WAIT))
+    for thread in started:
+        thread.join(None if thread.done.is_set() else began + _LOOKUP_WAIT - time.monotonic())
+    if host in lookups and host not in _last_ips:
+        raise socket.gaierror(lookups[host].problem)
+    return _last_ips.get(host, [host])
 
 
-def connect(address: str, configured: list[str], timeout: float) -> socket.socket:
-    """Returns a TCP connection, or a tunnel (RFC 9110, section 9.3.6). timeout limits each wait, in seconds.
+def avoid(peer: Peer) -> None:
+    """Makes later connections try the other IP addresses of a name before this one."""
+    global _failed
+    _failed = [*(other for other in _failed if other != peer), peer][-_MAX_FAILED:]
+
+
+def _connect_directly(host: str, port: int, timeout: float, others: list[str]) -> tuple[socket.socket, Peer]:
+    """Tries the host's IP addresses until one accepts or times out. Those that have failed most recently come last."""
+    peers = [(ip, port) for ip in _resolve(host, {_split(other)[0] for other in others}, timeout)]
+    rank = {peer: position for position, peer in enumerate(_failed)}
+    peers.sort(key=lambda peer: rank.get(peer, -1))
+    while True:
+        peer = peers.pop(0)
+        try:
+            return socket.create_connection(peer, timeout), peer
+        except OSError as error:
+            avoid(peer)
+            if not peers or isinstance(error, TimeoutError):
+                raise
+
+
+def connect(address: str, configured: list[str], timeout: float) -> tuple[socket.socket, Peer]:
+    """Returns a TCP connection, or a tunnel (RFC 9110, section 9.3.6), and its first hop. timeout limits each wait, in seconds.
 
     If all configured addresses are reached directly, so is any leader that they name, even if NO_PROXY lacks it.
     Raises OSError if the server or the proxy fails, and Invalid if HTTPS_PROXY is malformed.
     """
     if is_direct(address) or all(map(is_direct, configured)):
         return _connect_directly(*_split(address), timeout, list(filter(is_direct, configured)))
-    target = address.encode()
+    target, peer = address.encode(), None
     try:
-        with _connect_directly(*_proxy_address(), timeout, []) as tunnel:
+        tunnel, peer = _connect_directly(*_proxy_address(), timeout, [])
+        with tunnel:
             # The password is in no variable of this frame, because error reporters would print it.
             tunnel.sendall(b"CONNECT %s HTTP/1.1\r\nHost: %s\r\n%s\r\n" % (target, target, _authorization()))
             head = b""
@@ -148,6 +179,9 @@ def connect(address: str, configured: list[str], timeout: float) -> socket.socke
                 raise OSError("its response is not HTTP")
             if not status[1].startswith(b"2"):
                 raise OSError(f"status {int(status[1])}")
-            return tunnel.dup()
+            return tunnel.dup(), peer
     except OSError as error:
-        raise OSError(f"the proxy in HTTPS_PROXY failed: {error}; to connect directly, add the host to NO_PROXY") from None
+        if peer:
+            avoid(peer)
+        kind = TimeoutError if isinstance(error, TimeoutError) else OSError
+        raise kind(f"the proxy in HTTPS_PROXY failed: {error}; to connect directly, add the host to NO_PROXY") from None

@@ -27,7 +27,8 @@ class TLSSocket(socket.socket):
     ClientHello, and fails if a notice is already there.
     """
 
-    def __init__(self, plain: socket.socket, context: ssl.SSLContext) -> None:
+    def __init__(self, plain: socket.socket, peer: tuple[str, int], context: ssl.SSLContext) -> None:
+        self.peer = peer
         super().__init__(plain.family, plain.type, plain.proto, plain.detach())
         _fork.sockets.add(self)
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
