@@ -30,9 +30,15 @@ _log = logging.getLogger("hizo")
 _HEARTBEAT = 30
 _NOTE_AFTER = 2  # most connections drain sooner, and then cost no report
 _LONGEST_PAUSE = 10
+_UNREACHABLE_PAUSE = 1  # an agent that is denied at startup listens for only 3 s
 _STOP_TIMEOUT = 5
 
 _MAX_NOTE = 200  # bytes
+
+
+def _limit(pause: float, error: Exception) -> float:
+    """Shortens the pause after an attempt that has already spent its timeout on retries."""
+    return min(pause, _UNREACHABLE_PAUSE) if isinstance(error, Error) and error.reason == "UNREACHABLE" else pause
 
 
 class Tracker:
@@ -149,10 +155,12 @@ class Tracker:
                     for version in changes:
                         self._catch_up(version)
                         pause = pauses(_LONGEST_PAUSE)
+                wait = next(pause)
             except Exception as error:
                 self._remember(error)
                 self._warn("changes can't be followed", error)
-            if self._stopped.wait(next(pause)):
+                wait = _limit(next(pause), error)
+            if self._stopped.wait(wait):
                 return
 
     def _catch_up(self, version: int) -> None:
@@ -165,7 +173,8 @@ class Tracker:
                 return
             except Error as error:
                 self._warn("the current version can't be fetched", error)
-            if self._stopped.wait(pause):
+                wait = _limit(pause, error)
+            if self._stopped.wait(wait):
                 return
 
     def _report(self, version: int) -> None:

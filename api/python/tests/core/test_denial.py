@@ -1,13 +1,14 @@
 """A denial ends the use of a value, and an outage does not."""
 
 import gc
+import itertools
 import re
 import weakref
 
 import pytest
 
 import hizo
-from harness import PACKAGE, until
+from harness import PACKAGE, PATIENCE, until
 from hizo import _direct, _tracker
 from hizo._errors import from_reason, is_denial
 from hizo._logins import FIELDS, Logins
@@ -65,6 +66,26 @@ def test_a_denial_drops_the_value_until_the_next_grant(cluster, secret, job, tra
     if restore:
         cluster.hizo(restore)
         until(served)
+
+
+def test_an_agent_that_is_denied_at_startup_tells_the_followers(cluster, secret, job, use, monkeypatch):
+    monkeypatch.setattr(_tracker, "pauses", lambda longest: itertools.chain([0], itertools.repeat(10 * PATIENCE)))
+    agent = job.agent(variables={"PASSWORD": f"hizo://{secret}#password"})  # without variables, it would keep running
+    use(agent.env)
+    with hizo.Client(timeout=0.01) as client:
+        password = client.follow(f"{secret}#password")
+
+        def denied():
+            try:
+                return password() != "one"
+            except hizo.Denied:
+                return True
+
+        agent.stop()
+        cluster.hizo(f"workload disable {job.name}")
+        agent.start()
+        assert agent.process.process.wait(PATIENCE) != 0
+        until(denied)
 
 
 def test_heartbeats_detect_changes_of_access_that_cause_no_event(cluster, secret, job, use, monkeypatch):

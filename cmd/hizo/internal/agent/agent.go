@@ -127,6 +127,9 @@ func (a *Agent) Run(ctx context.Context) (int, error) {
 	defer cancel()
 	set, until, err := a.fetchInitial(ctx)
 	if err != nil {
+		if values.IsDenial(err) && a.cfg.Socket != nil {
+			serveDenial(ctx, *a.cfg.Socket, a.log)
+		}
 		return 0, err
 	}
 	cached := !until.IsZero()

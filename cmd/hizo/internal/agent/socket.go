@@ -74,9 +74,7 @@ func peerOf(r *http.Request) *peerConn {
 
 // listen starts serving on the socket.
 func listen(cfg SocketConfig, ps *processes, log *slog.Logger) (*socket, error) {
-	l, err := openSocket(cfg.Path, slices.ContainsFunc(cfg.Allow, func(a AllowConfig) bool {
-		return int(a.uid) != os.Getuid()
-	}))
+	l, err := openSocket(cfg.Path, cfg.allowsOthers())
 	if err != nil {
 		return nil, err
 	}
@@ -88,6 +86,25 @@ func listen(cfg SocketConfig, ps *processes, log *slog.Logger) (*socket, error) 
 	s.server = newServer(rejectVaultClients(mux), log)
 	go serve(s.server, newLimitListener(l, s.user, s.connections), log)
 	return s, nil
+}
+
+// serveDenial denies every request on the socket for 3 s. Without it, the clients of an earlier
+// agent would see only an outage, and keep their values. The Python package retries every second.
+func serveDenial(ctx context.Context, cfg SocketConfig, log *slog.Logger) {
+	l, err := openSocket(cfg.Path, cfg.allowsOthers())
+	if err != nil {
+		log.Warn("the socket cannot report the denial", slog.Any("error", err))
+		return
+	}
+	server := newServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { fail(w, errValuesDenied) }), log)
+	go serve(server, newLimitListener(l, cfg.user, cfg.connections), log)
+	values.Sleep(ctx, 3*time.Second)
+	_ = server.Close()
+}
+
+// allowsOthers reports whether a user other than the agent's own is allowed.
+func (s *SocketConfig) allowsOthers() bool {
+	return slices.ContainsFunc(s.Allow, func(a AllowConfig) bool { return int(a.uid) != os.Getuid() })
 }
 
 // user returns the user ID of the connection's peer, or unknownUID if that user is not allowed.
