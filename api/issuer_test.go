@@ -6,16 +6,19 @@ import (
 	"crypto/x509"
 	"fmt"
 	"net/http"
+	"slices"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/hizo/hizo/api"
 	"github.com/hizo/hizo/api/apitest"
 	"github.com/hizo/hizo/api/auth/issuer"
 	"github.com/hizo/hizo/api/auth/issuer/issuertest"
 	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/crypto/hybrid"
+	"github.com/hizo/hizo/transport/limit"
 )
 
 // ci is a cluster with an issuer "ci" that has static keys, and a binding "main" that maps jobs on
@@ -665,4 +668,32 @@ func must[T any](v T, err error) T {
 		panic(err)
 	}
 	return v
+}
+
+// While identity providers are down, status never calls them healthy, and retried logins do not use
+// up the rate limit on failed logins.
+func TestOutageOfIdentityProviders(t *testing.T) {
+	t.Parallel()
+	const budget = 10
+	limits := api.Limits{}
+	limits.Rates.Anonymous.Address = limit.Rate{Every: time.Hour, Burst: budget}
+	c := &ci{Cluster: apitest.Start(t, apitest.Options{Limits: limits}), Issuer: issuertest.New(t), t: t}
+	c.User("bob")
+	c.issuer(&hizov1.Issuer{Name: "ci", Url: c.URL, Ca: c.CA, AllowLocal: true})
+	sso := &ssoFixture{Cluster: c.Cluster, t: t, idp: issuertest.NewProvider(t)}
+	must(c.Engineer.SSO().PutProvider(t.Context(), sso.settings()))
+	down := func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusBadGateway) }
+	c.SetHandler(down)
+	sso.idp.SetHandler(down)
+
+	first := must(c.Engineer.Overview().GetOverview(t.Context(), &hizov1.GetOverviewRequest{}))
+	if strings.Count(first.String(), string(hizov1.IssuerUnreachable)) != 2 && slices.Contains(first.Checked, "issuer") {
+		t.Errorf("the first status hides an outage: %v", first)
+	}
+	token := c.GitHub("audience", nil)
+	for range 3 * budget {
+		sso.rejected(string(issuer.NoKeys), errorOf(c.try(token, "")))
+		sso.rejected(string(issuer.Unavailable), errorOf(sso.begin("")))
+	}
+	c.Login("bob")
 }

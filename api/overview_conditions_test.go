@@ -233,6 +233,22 @@ func TestOverviewNamesNodeFaultsWhileTheyLast_Slow(t *testing.T) {
 	awaitItems(t, c)
 }
 
+// A node's finding stays listed after it stops leading.
+func TestTamperedNodesAreListedUnderAnyLeader(t *testing.T) {
+	t.Parallel()
+	c := apitest.Start(t, apitest.Options{Options: clustertest.Options{Nodes: 3}})
+	lead := func(id string) {
+		must(c.Engineer.Cluster().TransferLeader(t.Context(), &hizov1.TransferLeaderRequest{Node: id}))
+		c.Await(id+" as the leader", func() bool { return c.Leader().ID == id })
+	}
+	lead("n1")
+	if c.Leader().Term().VerifyMAC(fsm.Link{User: "bob"}, nil) == nil {
+		t.Fatal("a record without a MAC was accepted")
+	}
+	lead("n2")
+	awaitItems(t, c, "node.tampered:n1")
+}
+
 // oneValueTarget is a fake rotation target: an account that can hold only one credential at a time.
 // Its dry run fails while `down` is true.
 type oneValueTarget struct {

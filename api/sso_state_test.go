@@ -45,6 +45,10 @@ func TestForgedLinksPasskeysAndAccountsGiveNothing(t *testing.T) {
 	apply("a second passkey", &fsm.PasskeysSet{Passkeys: keys, Link: link[:]}, fsm.CodeUsed)
 	endsWith(t, "a forged passkey", webReveal("db", "password", 0)(bob.fresh()), forged)
 
+	if w.Leader().Status().Report.GetLastForged() == 0 {
+		t.Error("the node does not report the forged records")
+	}
+
 	provider, _ := w.Leader().Store().SSOProvider()
 	bind := func(user, subject string, until int64, version uint64) fsm.Body {
 		hash := make([]byte, 32)

@@ -28,6 +28,7 @@ type selfCheck struct {
 
 	services        atomic.Pointer[Services]
 	snapshotOverdue atomic.Bool
+	lastForged      atomic.Int64             // Unix milliseconds
 	missing         atomic.Pointer[[]string] // voters that did not respond while there was no leader
 }
 
@@ -43,12 +44,16 @@ func (n *Node) ReportServices(check func() *Services) {
 	n.self.services.Store(check())
 }
 
+// ReportForged notes in the node's health Report that a stored record has just failed its MAC
+// check. The note is kept only in memory.
+func (n *Node) ReportForged() { n.self.lastForged.Store(n.cfg.Clock().UnixMilli()) }
+
 // report returns this node's health without blocking.
 func (n *Node) report() *Report {
 	disk := n.replica.Disk.Status()
 	return &Report{
 		Time: n.cfg.Clock().UnixMilli(), Sealed: n.keys.Sealed(), DiskLow: disk.Low, DiskFull: disk.Full,
-		SealFailing:     n.sealHealth.Load().Failing(),
+		SealFailing: n.sealHealth.Load().Failing(), LastForged: n.self.lastForged.Load(),
 		SnapshotOverdue: n.self.snapshotOverdue.Load(), Services: n.self.services.Load(),
 	}
 }

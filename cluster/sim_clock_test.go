@@ -60,6 +60,39 @@ func TestSimClocksJump(t *testing.T) {
 	})
 }
 
+// The time that a seal takes to sign neither fails a comparison nor counts as clock skew, and it
+// does not hide real skew.
+func TestSimClocksWithSlowSeals(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newClockSim(t, 3)
+		const s = time.Second
+		for _, signing := range []time.Duration{0, 3 * s, 9 * s} {
+			for _, c := range []struct {
+				skew, step time.Duration // of the followers' clocks; the step affects only signed readings
+				confirmed  bool
+			}{{0, 0, true}, {s, 0, true}, {-s, 0, true}, {3 * s, 0, false}, {-3 * s, 0, false}, {0, time.Hour, false}} {
+				leader := w.clocks(w.nodes[0])
+				cl, _ := w.nodes[0].store.Cluster()
+				leader.Fetch = func(ctx context.Context, id string, state []byte) (r fsm.ClockReading, err error) {
+					r = fsm.ClockReading{Node: id, Time: time.Now().Add(c.skew).UnixMilli()}
+					if len(state) > 0 {
+						r.Time += c.step.Milliseconds()
+						r.Signature, err = crypto.SignMessage(fsmtest.NodeKey(id), nil, r.Message(cl.ID, state),
+							crypto.SHA256)
+						replica.Pause(ctx, signing)
+					}
+					return r, errors.Join(err, ctx.Err())
+				}
+				w.tick() // an idle cluster would need a Leader (see newClockSim)
+				state := w.nodes[0].store.ClockState()
+				if got, err := leader.Compare(t.Context(), state); (err == nil && got.Confirmed()) != c.confirmed {
+					t.Errorf("signing takes %v, %+v: %+v, %v", signing, c, got, err)
+				}
+			}
+		}
+	})
+}
+
 // A node's signed clock reading is bound to a cluster state, and the node signs only for the state
 // that it currently has. Otherwise a leader could collect signed readings for a future state, and
 // use those stale readings once it has created that state.

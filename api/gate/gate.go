@@ -17,7 +17,6 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -51,6 +50,7 @@ type Node interface {
 	LeaderPosition(ctx context.Context) (uint64, error)
 	Keyring() (*keyring.Keyring, error)
 	Store() *fsm.Store
+	ReportForged()
 
 	Propose(ctx context.Context, cmd fsm.Command) (fsm.Result, error)
 	ProposeAfter(ctx context.Context, cmd fsm.Command, enqueued func()) (fsm.Result, error)
@@ -87,7 +87,6 @@ type Gate struct {
 	throttle        *auditThrottle
 	knownNetworks   *limit.KnownNetworks
 	metrics         *metrics
-	lastForged      atomic.Int64
 	leaderPosition  leaderPosition
 	tracer          Tracer                    // may be nil
 	onAuthenticated func(ctx context.Context) // may be nil

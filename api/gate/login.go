@@ -81,8 +81,12 @@ type Login struct {
 	DenialReason string // why the identity was rejected; from a fixed set of strings
 	// the error returned to the client when DenialReason is set; defaults to errFederated()
 	DenialError error
-	Claims      map[string]string // extra claims for the encrypted part of the audit record
-	AdmittedBy  string            // "group/NAME" if the login creates its user, as a member of that group
+	// Outage is true if the credential was not checked, because its identity provider is
+	// unavailable. Such a login does not count toward the rate limit on failed logins, so that
+	// retries do not block other logins from the same network. It must therefore be cheap to reject.
+	Outage     bool
+	Claims     map[string]string // extra claims for the encrypted part of the audit record
+	AdmittedBy string            // "group/NAME" if the login creates its user, as a member of that group
 }
 
 // errLogin is the error for every failed login. It does not disclose whether the account exists.
@@ -138,6 +142,9 @@ func (g *Gate) verifyLogin(ctx context.Context, l *Login, commit func(context.Co
 		if err != nil {
 			g.countUndecided(a, l, err)
 			return err
+		}
+		if l.Outage && charged != nil {
+			charged.Refund()
 		}
 		if proven && charged != nil && l.spentCode(ctx, a) == fsm.CodeOK {
 			if err = charged.Prove(l.Account.String(), g.clock()); err == nil {
@@ -226,6 +233,9 @@ func (g *Gate) rejectLogin(ctx context.Context, l *Login, a *Attempt) error {
 		g.throttle.count(countKey{
 			principal: anonymousText, action: actionLogin, decision: fsm.Failed, detail: l.detail(),
 		}, a.origin.addr, l.Account.String())
+		if l.Outage { // no rate limit applies, so do not contact the other nodes
+			return rejection
+		}
 		// Nothing is committed on this path, so check explicitly that this node is still the leader
 		// and its state is current.
 		if err := g.confirmLead(ctx); err != nil {

@@ -168,11 +168,6 @@ func (th *auditThrottle) countRateLimited(a *Attempt, decision fsm.Decision) {
 	}, a.origin.addr, subjectNames(a.Subjects)...)
 }
 
-// LastForged returns the time of the last call on this node that failed because a stored object was
-// tampered with, in Unix milliseconds. It returns 0 if no call has failed for that reason since the
-// node started.
-func (g *Gate) LastForged() int64 { return g.lastForged.Load() }
-
 // countForged counts a call that failed because a stored object was tampered with outside the
 // cluster. It ignores other errors.
 func (g *Gate) countForged(a *Attempt, err error) {
@@ -180,7 +175,7 @@ func (g *Gate) countForged(a *Attempt, err error) {
 		return
 	}
 	g.metrics.forgedRecords.Inc()
-	g.lastForged.Store(g.clock().UnixMilli())
+	g.node.ReportForged() // the error need not come from View.VerifyMAC
 	k := countKey{principal: anonymousText, action: actionAuth, decision: fsm.Failed, detail: detailForged}
 	if a.Caller != nil {
 		k.principal, k.action = a.Caller.Name, actionAuthorize
@@ -281,7 +276,7 @@ func (g *Gate) flushCounts(ctx context.Context, last bool) {
 	if err != nil && !errors.Is(err, cluster.ErrSealed) || err != nil && g.node.IsLeader() {
 		return // without its keys, a leader can't commit these audit records
 	}
-	v := View{Store: store, Keys: keys, Cluster: c, log: g.log}
+	v := View{Store: store, Keys: keys, Cluster: c, gate: g}
 	if _, known := g.node.Leader(); !known {
 		return
 	}

@@ -2,7 +2,6 @@ package gate
 
 import (
 	"errors"
-	"log/slog"
 
 	"github.com/hizo/hizo/api/apierror"
 	"github.com/hizo/hizo/cluster"
@@ -15,7 +14,7 @@ type View struct {
 	Store   *fsm.Store
 	Keys    *keyring.Keyring
 	Cluster fsm.Cluster
-	log     *slog.Logger
+	gate    *Gate
 }
 
 // leaderView returns this node's View. It fails unless this node is the leader, is unsealed, and
@@ -55,7 +54,7 @@ func (g *Gate) localView() (View, error) {
 	if err != nil {
 		return View{}, err
 	}
-	return View{Store: store, Keys: keys, Cluster: c, log: g.log}, nil
+	return View{Store: store, Keys: keys, Cluster: c, gate: g}, nil
 }
 
 // Unsealed reports whether this node is initialized and has the keys needed to authorize calls.
@@ -78,11 +77,12 @@ func (v View) MAC(record fsm.MACed) ([]byte, error) {
 
 // VerifyMAC verifies the MAC of a stored record that grants access. A wrong MAC means that the
 // record was tampered with outside the cluster. That is a security incident, so VerifyMAC logs the
-// object's name.
+// object's name, and notes the finding in the node's health report.
 func (v View) VerifyMAC(record fsm.MACed, mac []byte, object string) error {
 	err := v.Keys.VerifyMAC(v.Cluster.MACGeneration, record.MACDomain(), record.MACBody(), mac)
 	if errors.Is(err, keyring.ErrMAC) {
-		v.log.Error("a stored record was changed outside the cluster and is not honored", "object", object)
+		v.gate.node.ReportForged()
+		v.gate.log.Error("a stored record was changed outside the cluster and is not honored", "object", object)
 	}
 	return err
 }

@@ -123,11 +123,17 @@ type Login struct {
 // with every rejected attempt.
 const maxLoginBackoff = 30 * time.Second
 
+// Refund returns the attempt to the rate limit of the client's address. Further calls do nothing.
+func (l *Login) Refund() {
+	l.limiter.logins.Refund(l.charged)
+	l.charged = limit.Verdict{}
+}
+
 // Prove records that the login's credential is valid. It refunds the attempt to the rate limit of
 // the client's address, and charges the principal's rate limit instead. The account's limit on
 // password attempts is not refunded. Call Prove at most once.
 func (l *Login) Prove(principal string, now time.Time) error {
-	l.limiter.logins.Refund(l.charged)
+	l.Refund()
 	p := l.limiter.Principal(principal)
 	if p.logins.AllowN(now, 1) {
 		return nil

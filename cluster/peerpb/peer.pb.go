@@ -182,6 +182,7 @@ type Report struct {
 	DiskFull        bool                   `protobuf:"varint,5,opt,name=disk_full,json=diskFull,proto3" json:"disk_full,omitempty"`                      // the node appends no commands to its log
 	SnapshotOverdue bool                   `protobuf:"varint,6,opt,name=snapshot_overdue,json=snapshotOverdue,proto3" json:"snapshot_overdue,omitempty"` // the log has grown far beyond the size at which a snapshot is due
 	Services        *Services              `protobuf:"bytes,7,opt,name=services,proto3" json:"services,omitempty"`                                       // unset until the node's API server has started
+	LastForged      int64                  `protobuf:"varint,8,opt,name=last_forged,json=lastForged,proto3" json:"last_forged,omitempty"`                // when the node last found a forged record, by its clock; 0 if never
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
@@ -263,6 +264,13 @@ func (x *Report) GetServices() *Services {
 		return x.Services
 	}
 	return nil
+}
+
+func (x *Report) GetLastForged() int64 {
+	if x != nil {
+		return x.LastForged
+	}
+	return 0
 }
 
 // Services describes the parts of a node that depend on its own configuration and files.
@@ -1831,7 +1839,7 @@ const file_peerpb_peer_proto_rawDesc = "" +
 	"\vserving_key\x18\x05 \x01(\fR\n" +
 	"servingKey\x12\x1c\n" +
 	"\tpreferred\x18\x06 \x01(\bR\tpreferred\x12,\n" +
-	"\x06report\x18\a \x01(\v2\x14.hizo.peer.v1.ReportR\x06report\"\xee\x01\n" +
+	"\x06report\x18\a \x01(\v2\x14.hizo.peer.v1.ReportR\x06report\"\x8f\x02\n" +
 	"\x06Report\x12\x12\n" +
 	"\x04time\x18\x01 \x01(\x03R\x04time\x12\x16\n" +
 	"\x06sealed\x18\x02 \x01(\bR\x06sealed\x12!\n" +
@@ -1839,7 +1847,9 @@ const file_peerpb_peer_proto_rawDesc = "" +
 	"\bdisk_low\x18\x04 \x01(\bR\adiskLow\x12\x1b\n" +
 	"\tdisk_full\x18\x05 \x01(\bR\bdiskFull\x12)\n" +
 	"\x10snapshot_overdue\x18\x06 \x01(\bR\x0fsnapshotOverdue\x122\n" +
-	"\bservices\x18\a \x01(\v2\x16.hizo.peer.v1.ServicesR\bservices\"\xa4\x01\n" +
+	"\bservices\x18\a \x01(\v2\x16.hizo.peer.v1.ServicesR\bservices\x12\x1f\n" +
+	"\vlast_forged\x18\b \x01(\x03R\n" +
+	"lastForged\"\xa4\x01\n" +
 	"\bServices\x12\x18\n" +
 	"\abackups\x18\x01 \x01(\bR\abackups\x12\x10\n" +
 	"\x03web\x18\x02 \x01(\bR\x03web\x12\x1f\n" +

@@ -263,8 +263,8 @@ func (i *Issuer) Verify(ctx context.Context, e *Evidence, now int64) (*issuer.As
 	return i.verifier.Verify(ctx, e.Token, time.UnixMilli(now))
 }
 
-// Probe returns why the issuer's keys cannot be fetched, or "". See issuer.Issuer.Probe.
-func (i *Issuer) Probe() string { return i.verifier.Probe() }
+// Probe tests whether the issuer's keys can be fetched. See issuer.Issuer.Probe.
+func (i *Issuer) Probe() issuer.Probe { return i.verifier.Probe() }
 
 // KeyStatus returns this node's diagnostics for an issuer's public keys. Changing the issuer resets
 // both results:

@@ -105,8 +105,10 @@ type remote struct {
 	begun        time.Time // when the last fetch began
 	probed       time.Time // when Issuer.Probe last began a fetch
 	failure      string    // why the last fetch failed (see reasonOf); empty if it succeeded
+	checked      time.Time // when failure was last updated
 	slow         bool      // failure is set only because the running fetch is slow
 	flight       chan struct{}
+	flightBegun  time.Time // when the running fetch began, by the system clock
 	waiting      int
 	ssoEndpoints endpoints // single sign-on URLs from the last OIDC discovery document
 	namedIssuer  string    // the issuer that the last OIDC discovery document has named; untrusted
@@ -229,7 +231,7 @@ func (r *remote) markSlow(flight <-chan struct{}) {
 	defer r.mu.Unlock()
 	if r.flight == flight {
 		r.slow = r.slow || r.failure == ""
-		r.failure = reasonOf(context.DeadlineExceeded)
+		r.failure, r.checked = reasonOf(context.DeadlineExceeded), r.fetcher.clock()
 	}
 }
 
@@ -313,11 +315,11 @@ func (r *remote) fetch(now time.Time) bool {
 		} else {
 			r.keys, r.fetched, r.failure = keys, now, ""
 		}
-		r.flight, r.slow = nil, false
+		r.flight, r.slow, r.checked = nil, false, r.fetcher.clock()
 		close(flight)
 	})
 	if started {
-		r.begun, r.flight = now, flight
+		r.begun, r.flight, r.flightBegun = now, flight, time.Now()
 	}
 	return started
 }

@@ -22,14 +22,18 @@ func TestProbeFollowsAnOutageWithoutLogins(t *testing.T) {
 	p := fetching(t, ci, nil)
 	for _, outage := range []bool{true, false, true} {
 		down.Store(outage)
-		p.clock.add(time.Minute)
+		p.clock.add(time.Hour)
 		timeout, poll := time.After(time.Minute), time.Tick(time.Millisecond)
-		for (p.Probe() != "") != outage {
+		why, known := p.Probe().Result(t.Context())
+		for ; !known; why, known = p.Probe().Result(t.Context()) { // only on a slow machine
 			select {
 			case <-poll:
 			case <-timeout:
-				t.Fatalf("outage: %t, and the probe says %q", outage, p.Probe())
+				t.Fatalf("outage: %t, and the probe has no result", outage)
 			}
+		}
+		if (why != "") != outage {
+			t.Errorf("outage: %t, and the first result is %q", outage, why)
 		}
 	}
 }

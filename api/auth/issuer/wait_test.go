@@ -55,3 +55,32 @@ func TestLoginsWaitForASlowIssuer(t *testing.T) {
 		})
 	}
 }
+
+// A fetch that hangs delays only the probes in its first second. An old result is not reported.
+func TestProbeOfAHangingIssuer(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := NewFetcher(time.Now, slog.New(slog.DiscardHandler))
+		defer f.Close()
+		dial := func(context.Context, outbound.Route, string) (net.Conn, error) {
+			<-t.Context().Done()
+			return nil, net.ErrClosed
+		}
+		i := &Issuer{keys: &remote{
+			conf: Config{URL: "https://ci.example"}, fetcher: f, transport: outbound.New(outbound.Config{Dial: dial}),
+		}}
+		for _, c := range []struct {
+			after, wait time.Duration
+			known       bool
+		}{
+			{0, probeWait, false}, {0, 0, false}, {fetchTimeout, probeWait, true}, {0, 0, true},
+			{time.Hour, probeWait, false},
+		} {
+			time.Sleep(c.after)
+			start := time.Now()
+			why, known := i.Probe().Result(t.Context())
+			if known != c.known || (why != "") != known || time.Since(start) != c.wait {
+				t.Errorf("%+v: %q, %t after %v", c, why, known, time.Since(start))
+			}
+		}
+	})
+}

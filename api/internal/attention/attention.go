@@ -21,6 +21,7 @@ const (
 	maxLag       = 5 * time.Second // same as the limit of the readiness probe
 	maxClockSkew = time.Second
 	webWarning   = 14 * day
+	tamperedFor  = time.Hour
 	// Warn when a node's certificate expires within this time. Certificates are renewed a year
 	// before they expire, so reaching this threshold means that renewal is failing.
 	certificateWarning = 300 * day
@@ -170,6 +171,11 @@ func reported(id string, r *cluster.Report) (items []*Item) {
 	if r.GetSnapshotOverdue() {
 		items = append(items, hizov1.NodeSnapshotOverdue.Warning(id,
 			"The node's Raft log grows without a snapshot. Its log says why.", status))
+	}
+	if at := r.GetLastForged(); at != 0 && r.GetTime()-at < tamperedFor.Milliseconds() {
+		items = append(items, hizov1.NodeTampered.Failure(id,
+			"A record on the node's disk was changed outside the cluster. Quarantine the node, and read the audit log.",
+			"hizo cluster quarantine "+id).Since(at))
 	}
 	switch s := r.GetServices(); {
 	case !s.GetWeb():

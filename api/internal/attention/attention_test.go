@@ -41,6 +41,8 @@ func TestConditionsOfNodes(t *testing.T) {
 			st.Members[1].ClockOffset, m.ClockOffset = 2*time.Second, 2*time.Second
 		}},
 		{"node.snapshot-overdue:n3", func(_ *cluster.Status, m *member) { m.Report.SnapshotOverdue = true }},
+		{"node.tampered:n3", func(_ *cluster.Status, m *member) { m.Report.LastForged = m.Report.Time - 1000 }},
+		{"", func(_ *cluster.Status, m *member) { m.Report.LastForged = now.Add(-time.Hour).UnixMilli() }},
 		{"node.old-version:n3", func(_ *cluster.Status, m *member) { m.Level = 1 }},
 		{"node.web-disabled:n3", func(_ *cluster.Status, m *member) { m.Report.Services = &cluster.Services{} }},
 		{"node.web-certificate-invalid:n3", func(_ *cluster.Status, m *member) { m.Report.Services.WebServing = false }},

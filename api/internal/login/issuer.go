@@ -94,7 +94,7 @@ func federatedLogin(
 	l := &gate.Login{Account: name.Principal{Kind: name.KindWorkload, Name: asked}, Method: method, TTL: ttl}
 	l.Verify = func(ctx context.Context, a *gate.Attempt) (bool, error) {
 		// the login may be retried, so clear the results of any earlier attempt
-		l.Proof, l.DenialReason, l.DenialError, l.Account.Name = nil, "", nil, asked
+		l.Proof, l.DenialReason, l.DenialError, l.Outage, l.Account.Name = nil, "", nil, false, asked
 		a.DependOn(fsm.ObjIssuers)
 		trust, err := f.Load(federation.State{Store: a.Store, Verify: a.VerifyMAC})
 		if err != nil {
@@ -104,7 +104,7 @@ func federatedLogin(
 		l.Claims = auditClaims(e, found)
 		if why, ok := issuer.Reason(err); ok {
 			l.DenialReason = string(why)
-			if why == issuer.NoKeys {
+			if l.Outage = why == issuer.NoKeys; l.Outage {
 				// The provider's keys are unavailable. Report that as an outage rather than as a
 				// rejected credential, because clients stop serving when their credential is
 				// rejected.

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/hizo/hizo/api/auth/federation"
+	"github.com/hizo/hizo/api/auth/issuer"
 	"github.com/hizo/hizo/api/encryptedvar"
 	"github.com/hizo/hizo/api/gate"
 	"github.com/hizo/hizo/api/hizov1"
@@ -32,7 +33,6 @@ const (
 
 	maxTimeAhead     = time.Minute
 	caWarning        = 365 * day
-	tamperedFor      = time.Hour
 	expiryWarning    = 14 * day
 	stuckKeyRotation = 6 * time.Hour
 	oldBackup        = 2 * day
@@ -72,13 +72,8 @@ func (s *survey) checkCluster() error {
 func (s *survey) checkNodes() error {
 	items, complete := attention.Nodes(s.status)
 	s.add(items...)
-	if at := s.Gate.LastForged(); at != 0 && s.age(at) < tamperedFor {
-		s.add(hizov1.NodeTampered.Failure(s.status.ID,
-			"A record on the node's disk was changed outside the cluster. Quarantine the node, and read the audit log.",
-			"hizo cluster quarantine "+s.status.ID).Since(at))
-	}
 	if !complete {
-		return errNotPolled
+		return errPending
 	}
 	return nil
 }
@@ -345,16 +340,24 @@ func (s *survey) checkIssuers() error {
 	if err != nil {
 		return err
 	}
-	for _, name := range slices.Sorted(maps.Keys(trust.Issuers)) {
-		if why := trust.Issuers[name].Probe(); why != "" {
+	// Start all probes before waiting for any. The empty name stands for single sign-on.
+	sso, err := s.ProbeSSO(s.View)
+	probes := map[string]issuer.Probe{"": sso}
+	for name, i := range trust.Issuers {
+		probes[name] = i.Probe()
+	}
+	for _, name := range slices.Sorted(maps.Keys(probes)) {
+		switch why, known := probes[name].Result(s.ctx); {
+		case !known:
+			err = cmp.Or(err, errPending)
+		case why == "":
+		case name == "":
+			s.add(hizov1.IssuerUnreachable.Failure("", "The single sign-on provider's keys cannot be fetched: "+why+".",
+				"hizo auth sso show"))
+		default:
 			s.add(hizov1.IssuerUnreachable.Failure(name, "The issuer's keys cannot be fetched: "+why+".",
 				"hizo auth issuer list"))
 		}
-	}
-	why, err := s.ProbeSSO(s.View)
-	if why != "" {
-		s.add(hizov1.IssuerUnreachable.Failure("", "The single sign-on provider's keys cannot be fetched: "+why+".",
-			"hizo auth sso show"))
 	}
 	return err
 }

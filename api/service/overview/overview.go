@@ -47,8 +47,8 @@ var topics = []topic{
 
 // Errors that topic.check can return, but that do not indicate a failure of this node.
 var (
-	errHidden    = errors.New("the topic is hidden from the caller")
-	errNotPolled = errors.New("some members have not reported to this leader yet")
+	errHidden  = errors.New("the topic is hidden from the caller")
+	errPending = errors.New("a member or an identity provider has not responded to this leader yet")
 )
 
 // survey collects the items that need attention during one GetOverview call.
@@ -68,7 +68,7 @@ type survey struct {
 func (s *survey) add(items ...*attention.Item) { s.items = append(s.items, items...) }
 
 // GetOverview lists the items that need attention. It reads only the secrets that pipelines and
-// rotations use, and waits for no other node or server.
+// rotations use, and waits for no other node. It waits at most a second for identity providers.
 func (s *Service) GetOverview(ctx context.Context, _ *hizov1.GetOverviewRequest) (*hizov1.GetOverviewResponse, error) {
 	return readVisible(ctx, s.gate, &gate.Call{
 		Subjects: []gate.Subject{gate.OnSystem(policy.Status)},
@@ -87,7 +87,7 @@ func (s *Service) GetOverview(ctx context.Context, _ *hizov1.GetOverviewRequest)
 				out.Hidden = append(out.Hidden, t.name)
 			default:
 				out.Unavailable = append(out.Unavailable, t.name)
-				if !errors.Is(err, errNotPolled) && ctx.Err() == nil {
+				if !errors.Is(err, errPending) && ctx.Err() == nil {
 					s.cfg.Logger.Warn("a status check failed", "topic", t.name, "error", err)
 				}
 			}

@@ -8,6 +8,7 @@ import (
 	"log/slog"
 
 	"github.com/hizo/hizo/api/auth/federation"
+	"github.com/hizo/hizo/api/auth/issuer"
 	"github.com/hizo/hizo/api/gate"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/policy"
@@ -40,8 +41,8 @@ type Config struct {
 	Rotations  Rotations     // nil if secret rotation is disabled
 	Leases     *lease.Engine // nil if leases are disabled
 	Federation *federation.Federation
-	// ProbeSSO returns why the single sign-on provider is unreachable, or "".
-	ProbeSSO func(gate.View) (string, error)
+	// ProbeSSO starts a test of the single sign-on provider.
+	ProbeSSO func(gate.View) (issuer.Probe, error)
 }
 
 // Service implements hizov1.OverviewServiceServer.

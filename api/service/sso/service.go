@@ -217,16 +217,16 @@ func (s *Service) Unbind(ctx context.Context, req *hizov1.UnbindRequest) (*hizov
 	return &hizov1.UnbindResponse{}, err
 }
 
-// Probe returns why the provider's keys cannot be fetched. It returns "" if they can, or if single
-// sign-on is off. See issuer.Issuer.Probe.
-func (s *Service) Probe(v gate.View) (string, error) {
+// Probe tests whether the provider's keys can be fetched. The test succeeds if single sign-on is
+// off. See issuer.Issuer.Probe.
+func (s *Service) Probe(v gate.View) (issuer.Probe, error) {
 	p, ok := v.Store.SSOProvider()
 	if !ok {
-		return "", nil
+		return issuer.Probe{}, nil
 	}
 	provider, err := s.loadProvider(v, p)
 	if err != nil {
-		return "", err
+		return issuer.Probe{}, err
 	}
 	return provider.Probe(), nil
 }

@@ -31,6 +31,16 @@ const (
 	tickInterval  = time.Minute     // how often an idle cluster advances cluster time, so that tokens and leases expire
 )
 
+const (
+	// signTimeout is how long a voter's seal can take to sign a reading. It is the longest default
+	// timeout of a seal (that of the TPM).
+	signTimeout = 30 * time.Second
+	// correctTimeout limits the collection of signed readings for CorrectTime, in which the leader
+	// signs first and the other voters after it. It is short, because all other records are blocked
+	// meanwhile.
+	correctTimeout = 12 * time.Second
+)
+
 // Monitor reads this node's clock, and compares it with those of the other voters.
 type Monitor struct {
 	replica *replica.Replica
@@ -187,13 +197,12 @@ func abs(n int64) int64 { return max(n, -n) }
 
 // Compare reads the clocks of all voters concurrently. It returns as soon as a majority has
 // confirmed the local clock, so that a dead voter does not delay a failover. Otherwise it returns
-// the readings that arrive within ReadTimeout. See Read for the `state` argument.
+// the readings that arrive in time (see readVoter). See Read for the `state` argument.
 func (mon *Monitor) Compare(ctx context.Context, state []byte) (Comparison, error) {
 	// Measure the wall clock's offset before the comparison starts. If the clock jumps during the
 	// comparison, the new offset is then not recorded as confirmed.
 	setting := mon.wallOffset(mon.cfg.Clock().UnixMilli())
-	cl, ok := mon.store.Cluster()
-	if !ok { // an uninitialized node has no peers
+	if _, ok := mon.store.Cluster(); !ok { // an uninitialized node has no peers
 		mon.confirmed.Store(setting)
 		return Comparison{voters: 1, readings: []fsm.ClockReading{{}}, offsets: map[string]int64{"": 0}}, nil
 	}
@@ -203,7 +212,7 @@ func (mon *Monitor) Compare(ctx context.Context, state []byte) (Comparison, erro
 	}
 	voters := mon.replica.Voters()
 	c := Comparison{voters: len(voters), readings: []fsm.ClockReading{own}, offsets: map[string]int64{own.Node: 0}}
-	ctx, cancel := context.WithTimeout(ctx, ReadTimeout)
+	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	type response struct {
 		reading fsm.ClockReading
@@ -219,18 +228,11 @@ func (mon *Monitor) Compare(ctx context.Context, state []byte) (Comparison, erro
 		}
 		asked++
 		go func() {
-			start := time.Since(mon.began)
-			r, err := mon.Fetch(ctx, id, state)
+			r, offset, err := mon.readVoter(ctx, m, state, setting)
 			if err != nil {
-				results <- response{err: fmt.Errorf("%s: %w", id, err)}
-				return
+				err = fmt.Errorf("%s: %w", id, err)
 			}
-			// Assume that the reading was taken in the middle of the round trip.
-			middle := setting + (start+time.Since(mon.began)).Milliseconds()/2
-			if len(state) > 0 {
-				err = replica.VerifySignature(m, r.Message(cl.ID, state), r.Signature)
-			}
-			results <- response{r, r.Time - middle, err}
+			results <- response{r, offset, err}
 		}()
 	}
 	var errs []error
@@ -251,6 +253,38 @@ func (mon *Monitor) Compare(ctx context.Context, state []byte) (Comparison, erro
 	}
 	mon.offset.Store(c.medianOffset())
 	return c, nil
+}
+
+// readVoter returns a reading of another voter's clock, and that clock's offset from the local
+// clock in milliseconds. `setting` is the local clock's wallOffset. If `state` is not empty, the
+// reading is signed. The offset always comes from an unsigned reading, because the time that a seal
+// takes to sign would distort it.
+func (mon *Monitor) readVoter(
+	ctx context.Context, m fsm.Member, state []byte, setting int64,
+) (r fsm.ClockReading, offset int64, err error) {
+	now := func() int64 { return setting + time.Since(mon.began).Milliseconds() }
+	fetch := func(state []byte, timeout time.Duration) (fsm.ClockReading, error) {
+		ctx, cancel := context.WithTimeout(ctx, timeout)
+		defer cancel()
+		return mon.Fetch(ctx, m.ID, state)
+	}
+	start := now()
+	if r, err = fetch(nil, ReadTimeout); err != nil {
+		return r, 0, err
+	}
+	offset = r.Time - (start+now())/2 // assume that the reading was taken in the middle of the round trip
+	if len(state) == 0 {
+		return r, offset, nil
+	}
+	if r, err = fetch(state, ReadTimeout+signTimeout); err != nil {
+		return r, 0, err
+	}
+	// The offset must also hold for the signed reading, which was taken between `start` and now.
+	if taken, margin := r.Time-offset, MaxSkew.Milliseconds()/2; taken < start-margin || taken > now()+margin {
+		return r, 0, errors.New("the clock was set between two readings")
+	}
+	cl, _ := mon.store.Cluster()
+	return r, offset, replica.VerifySignature(m, r.Message(cl.ID, state), r.Signature)
 }
 
 // collectProof collects the signed clock readings that authorize a change of cluster time. The
@@ -275,9 +309,7 @@ func (mon *Monitor) CorrectTime(ctx context.Context, cmd fsm.Command) (fsm.Resul
 	if err := mon.replica.Proposer.Drain(ctx); err != nil {
 		return fsm.Result{}, fmt.Errorf("nothing was proposed: %w", err)
 	}
-	// Use a short timeout in case an HSM hangs, because all other records are blocked until this
-	// correction finishes.
-	proving, cancel := context.WithTimeout(ctx, 2*ReadTimeout)
+	proving, cancel := context.WithTimeout(ctx, correctTimeout)
 	defer cancel()
 	c, err := mon.collectProof(proving)
 	if err != nil {

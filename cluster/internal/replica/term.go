@@ -2,6 +2,7 @@ package replica
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"time"
 
@@ -122,14 +123,19 @@ func WipeReleased(list []Released) {
 }
 
 // VerifyMAC verifies the MAC of a stored record. It returns keyring.ErrMAC if the record was
-// tampered with on disk, and the caller must then not act on the record.
+// tampered with on disk, and the caller must then not act on the record. If the Leader is a
+// *cluster.Node, the finding appears in its health report.
 func (t *Term) VerifyMAC(record fsm.MACed, mac []byte) error {
 	keys, err := t.Keyring()
 	if err != nil {
 		return err
 	}
 	cl, _ := t.Store().Cluster()
-	return VerifyMAC(keys, cl, record, mac)
+	err = VerifyMAC(keys, cl, record, mac)
+	if node, ok := t.leader.(interface{ ReportForged() }); ok && errors.Is(err, keyring.ErrMAC) {
+		node.ReportForged()
+	}
+	return err
 }
 
 // Allowlist returns the destinations outside the cluster that may be contacted on behalf of a
