@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"sync"
 	"time"
 
@@ -16,6 +17,9 @@ import (
 
 // errTampered means that the MAC of a lease or of its role is invalid.
 var errTampered = errors.New("the lease or its role was changed outside the cluster, so the cluster does not act on it: drop the user manually, then run `hizo lease failed clear`")
+
+// errPostponed means that a lease was not tried. It keeps its place in the queue.
+var errPostponed = errors.New("postponed")
 
 // RunLeaderTask expires the leases that are due and drops their users, until ctx is done. It runs
 // two goroutines:
@@ -140,31 +144,49 @@ func (e *Engine) dispatch(ctx context.Context, t *cluster.Term) {
 	}
 }
 
-// drainQueue drops the users that are due for revocation in one queue. Each batch
-// continues where the previous batch ended. Starting from the front of the queue every time would
-// be slow, because the storage engine would have to skip all deleted entries.
+// drainQueue drops the users that are due for revocation in one queue. It alternates between first
+// tries and retries, so that a slow or hung replica does not keep a newly revoked user valid on the
+// other servers. First tries skip such a replica. Retries wait for it, but get only a limited time.
 func (e *Engine) drainQueue(ctx context.Context, t *cluster.Term, queue string) {
-	slot, handled := "", 0
 	down := map[[16]byte]outage{}
-	for ctx.Err() == nil {
-		leases, next := t.Store().LeaseQueue(queue, t.Now().UnixMilli(), slot, e.cfg.BatchSize)
-		if len(leases) > 0 {
-			begin := time.Now()
-			if !e.processBatch(ctx, t, leases[0].Server, leases, down) {
-				return
-			}
-			handled += len(leases)
-			if next != "" && !throttle(ctx, begin) {
-				return
-			}
-		}
-		if next == "" && handled == 0 {
+	for retries, idle := false, 0; idle < 2; retries = !retries {
+		found, ok := e.scanQueue(ctx, t, queue, retries, down)
+		if !ok {
 			return
 		}
-		if slot = next; slot == "" {
-			handled = 0
+		if idle++; found {
+			idle = 0
 		}
 	}
+}
+
+// scanQueue processes either the first tries or the retries that are due now. It starts retries
+// only for the duration of Config.DropTimeout. It reports whether it found any lease, and whether
+// to continue.
+//
+// Each batch continues where the previous batch ended. Starting from the front of the queue every
+// time would be slow, because the storage engine would have to skip all deleted entries.
+func (e *Engine) scanQueue(
+	ctx context.Context, t *cluster.Term, queue string, retries bool, down map[[16]byte]outage,
+) (found, ok bool) {
+	ctx = target.WithSeries(ctx, retries)
+	now, start := t.Now().UnixMilli(), time.Now()
+	timeUp := func() bool { return retries && time.Since(start) > e.cfg.DropTimeout }
+	for slot := ""; ctx.Err() == nil; {
+		leases, next := t.Store().LeaseQueue(queue, now, slot, e.cfg.BatchSize)
+		leases = slices.DeleteFunc(leases, func(l fsm.Lease) bool { return (l.Tries > 0) != retries })
+		if len(leases) > 0 {
+			begin := time.Now()
+			if !e.processBatch(ctx, t, leases, down, timeUp) || next != "" && !throttle(ctx, begin) {
+				return true, false
+			}
+			found = true
+		}
+		if slot = next; slot == "" || found && timeUp() {
+			return found, true
+		}
+	}
+	return found, false
 }
 
 // maxVaultBatches limits how many batches of leases from one delegated vault are processed
@@ -174,9 +196,9 @@ const maxVaultBatches = 2
 
 // processBatch drops the users of a batch and commits the outcomes. It reports whether to continue.
 func (e *Engine) processBatch(
-	ctx context.Context, t *cluster.Term, server string, leases []fsm.Lease, down map[[16]byte]outage,
+	ctx context.Context, t *cluster.Term, leases []fsm.Lease, down map[[16]byte]outage, timeUp func() bool,
 ) bool {
-	vault := leases[0].Vault
+	vault, server := leases[0].Vault, leases[0].Server
 	if _, delegated := t.Store().Delegation(vault); delegated {
 		release, err := e.acquire(ctx, "drops/"+vault, maxVaultBatches, nil)
 		if err != nil {
@@ -184,7 +206,7 @@ func (e *Engine) processBatch(
 		}
 		defer release()
 	}
-	results := e.dropBatch(ctx, t, leases, down)
+	results := e.dropBatch(ctx, t, leases, down, timeUp)
 	if ctx.Err() != nil {
 		return false // leadership was lost; the next leader will process this batch again
 	}
@@ -193,7 +215,11 @@ func (e *Engine) processBatch(
 	failed, why := uint32(0), ""
 	for i, l := range leases {
 		o := fsm.LeaseOutcome{ID: l.ID, Changed: l.Changed}
-		if err := results[i]; err == nil {
+		err := results[i]
+		if errors.Is(err, errPostponed) {
+			continue
+		}
+		if err == nil {
 			o.Dropped = true
 			audits = append(audits, fsm.Audit{
 				Action: ActionDrop, Resource: l.Vault + "/" + l.Role, Decision: fsm.Allowed,
@@ -241,7 +267,11 @@ type outage struct {
 //
 // The order is random. Otherwise the same few failing users could open the circuit breaker every
 // time, and the remaining users would never be tried.
-func (e *Engine) dropBatch(ctx context.Context, t *cluster.Term, leases []fsm.Lease, down map[[16]byte]outage) []error {
+//
+// Once timeUp returns true, the remaining leases get errPostponed. At least one lease is tried.
+func (e *Engine) dropBatch(
+	ctx context.Context, t *cluster.Term, leases []fsm.Lease, down map[[16]byte]outage, timeUp func() bool,
+) []error {
 	results := make([]error, len(leases))
 	groups := map[[16]byte]*group{}
 	for _, l := range leases {
@@ -266,7 +296,13 @@ func (e *Engine) dropBatch(ctx context.Context, t *cluster.Term, leases []fsm.Le
 	next := make(chan int)
 	for range min(e.cfg.Workers, len(leases)) {
 		wg.Go(func() {
+			tried := false
 			for i := range next {
+				if tried && timeUp() {
+					results[i] = errPostponed
+					continue
+				}
+				tried = true
 				results[i] = groups[leases[i].Revision].drop(ctx, e, t, leases[i])
 			}
 		})

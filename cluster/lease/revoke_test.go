@@ -131,6 +131,52 @@ func TestDropsContinueWhileOneServerIsDown(t *testing.T) {
 	}
 }
 
+// A new revocation does not wait for the retries that a hung replica causes.
+func TestFirstTriesGoAheadOfRetries(t *testing.T) {
+	t.Parallel()
+	w := start(t, 1)
+	const n = 24
+	for range n {
+		w.open("db", w.now()+time.Minute.Milliseconds())
+	}
+	late := w.open("db", w.now()+(5*time.Minute).Milliseconds())
+	var called sync.Map
+	var retries, before atomic.Int64
+	queued := make(chan struct{})
+	response := func(ctx context.Context, u target.User) error {
+		if u.Name == late.Username {
+			before.CompareAndSwap(0, retries.Load())
+			return nil
+		}
+		if _, again := called.LoadOrStore(u.Name, true); again {
+			retries.Add(1)
+			<-ctx.Done()
+			<-queued
+		}
+		return target.ErrPartial
+	}
+	w.server.response.Store(&response)
+	release := sync.OnceFunc(func() { close(queued) })
+	defer release()
+	w.advanceClock(2 * time.Minute)
+	w.Await("a retry", func() bool { return retries.Load() > 0 })
+	w.advanceClock(4 * time.Minute)
+	w.Await("the new revocation", func() bool {
+		l, _ := w.Leader().Store().Lease(late.ID)
+		return l.State == fsm.LeaseRevoking
+	})
+	release()
+	w.Await("its user to go", func() bool { return w.server.dropped.Load() == 1 })
+	if got := before.Load(); got > 4 { // one for each worker
+		t.Errorf("the revocation has waited for %d retries", got)
+	}
+	w.server.response.Store(nil)
+	w.Await("the postponed users to go", func() bool {
+		w.advanceClock(time.Minute)
+		return w.left() == 0
+	})
+}
+
 // If a lease or a role was tampered with on disk, no credentials are sent to a server, and no user
 // is dropped.
 func TestChangedOutsideTheCluster(t *testing.T) {

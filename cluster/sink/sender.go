@@ -91,6 +91,6 @@ var (
 	// size. The engine then splits the batch to find the offending record, and skips that record.
 	ErrRejected = errors.New("the receiver rejects the records")
 	// ErrLost means that the receiver may have lost batches that it had accepted. The engine then
-	// resends the records that it sent in the last minute.
+	// resends the records that it sent in the last minute, but each record at most twice.
 	ErrLost = errors.New("the receiver may have lost records")
 )

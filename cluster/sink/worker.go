@@ -24,6 +24,7 @@ const (
 	// if sending is still slow.
 	growAfter    = 10 * time.Minute
 	gapsInRecord = 100 // maximum number of skipped ranges that one sink.skip audit record lists
+	maxResends   = 2   // how often an accepted record is sent again because of ErrLost
 )
 
 // Intervals of a worker, in seconds (units of Config.Second).
@@ -53,6 +54,8 @@ type worker struct {
 	savedAt       time.Time
 	heartbeatAt   time.Time
 	recent        []sentFrom // cursor positions of the batches sent in the last minute, oldest first
+	// how far the new records, and the range to resend, had been sent at earlier losses (ErrLost)
+	nextMarks, resendMarks lossMarks
 	// ranges of skipped records that have not been reported in the audit log yet
 	skipped []fsm.AuditSpan
 	pace    pace
@@ -91,6 +94,19 @@ type sentFrom struct {
 	at time.Time
 }
 
+// lossMarks holds the highest positions at which losses were reported. After each loss, the worker
+// goes back, so the records below n of these positions have been sent n times.
+type lossMarks [maxResends]uint64
+
+// add records a loss at a position. It returns the position below which the records have been
+// resent maxResends times.
+func (m *lossMarks) add(at uint64) uint64 {
+	for i := range m {
+		m[i], at = max(m[i], at), min(m[i], at)
+	}
+	return at
+}
+
 func (w *worker) run(ctx context.Context) {
 	defer func() {
 		if w.sender != nil {
@@ -104,7 +120,11 @@ func (w *worker) run(ctx context.Context) {
 	w.seedRewindWindow()
 	second := w.engine.cfg.Second
 	for backOff := second; ctx.Err() == nil; {
+		before := w.cursor
 		more, err := w.step(ctx)
+		if w.cursor != before { // the receiver accepts records, even if a later batch has failed
+			backOff = second
+		}
 		if errors.Is(err, ErrLost) {
 			w.rewind()
 		}
@@ -134,6 +154,7 @@ func (w *worker) step(ctx context.Context) (more bool, err error) {
 	c := &w.cursor
 	if stored := w.term.Store().SinkCursor(w.sink.Name); stored != w.saved {
 		w.saved, c.ResendFrom, c.ResendTo = stored, stored.ResendFrom, stored.ResendTo
+		w.resendMarks = lossMarks{}
 	}
 	before := *c
 	more, err = w.advance(ctx, &c.Next, 0)
@@ -169,9 +190,11 @@ func (w *worker) seedRewindWindow() {
 	}
 }
 
-// rewind moves the cursor back, to resend everything that was sent in the last minute.
+// rewind moves the cursor back, to resend everything that was sent in the last minute. It leaves
+// out the records that were already resent maxResends times. Otherwise, a receiver that fails after
+// every few batches would get the same records forever.
 func (w *worker) rewind() {
-	c := &w.cursor
+	c, before := &w.cursor, w.cursor
 	for _, sent := range w.recent {
 		c.Next = min(c.Next, sent.Next)
 		if c.ResendTo == 0 {
@@ -179,6 +202,13 @@ func (w *worker) rewind() {
 		} else if sent.ResendTo != 0 {
 			c.ResendFrom, c.ResendTo = min(c.ResendFrom, sent.ResendFrom), max(c.ResendTo, sent.ResendTo)
 		}
+	}
+	if before.ResendTo == 0 { // the range is complete, or there was none
+		before.ResendFrom = c.ResendTo
+	}
+	c.Next = max(c.Next, w.nextMarks.add(before.Next))
+	if c.ResendFrom = max(c.ResendFrom, w.resendMarks.add(before.ResendFrom)); c.ResendFrom >= c.ResendTo {
+		c.ResendFrom, c.ResendTo = 0, 0
 	}
 	w.recent, w.savedAt = nil, time.Time{}
 }

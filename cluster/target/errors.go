@@ -63,10 +63,14 @@ func (s Step) NetworkError(ctx context.Context, a Address, err error) error {
 		if proxy, ok := errors.AsType[*outbound.ProxyError](op); ok {
 			return s.Transient(proxy, "%v", op) // for IsBlocked
 		}
-		if denied, ok := errors.AsType[*outbound.NotAllowedError](op); ok {
-			return s.Transient(denied, "%v", denied)
+		var mark error
+		if errors.As(err, &dns) && !dns.IsNotFound || outbound.IsUnresolved(err) {
+			mark = ErrSkipped // the resolver has failed, so the server could be running
 		}
-		return s.Transient(nil, "%v", op)
+		if denied, ok := errors.AsType[*outbound.NotAllowedError](op); ok {
+			return s.Transient(errors.Join(denied, mark), "%v", denied)
+		}
+		return s.Transient(mark, "%v", op)
 	case errors.Is(err, os.ErrDeadlineExceeded):
 		return s.Transient(nil, "%s does not respond in time", a)
 	}

@@ -20,8 +20,9 @@ const Patience = 5 * time.Second
 // ErrDown marks the error of a server that is unreachable, or that was skipped.
 var ErrDown = errors.New("the server does not respond")
 
-// ErrSkipped marks, in addition to ErrDown, a server that was skipped while it could be running.
-// That is every skipped server, except one that has not even accepted the TCP connection.
+// ErrSkipped marks a server that could be running: the resolver failed for its name, or it was
+// skipped. A server that had the usual time, and has not even accepted the TCP connection, is only
+// marked with ErrDown.
 var ErrSkipped = errors.New("the server is slow")
 
 // pass is the state of one call of the function that RetrySkipped runs.
@@ -32,13 +33,36 @@ type pass struct {
 
 type passKey struct{}
 
+// series is the state that the calls under one context from WithSeries share.
+type series struct {
+	patient bool
+	hung    sync.Map // the keys are HOST:PORT
+}
+
+type seriesKey struct{}
+
+// WithSeries returns a context for many calls to the same servers. Once a call has waited for a
+// server in vain, the later calls wait only briefly for it, until it responds again. If `patient`
+// is false, RetrySkipped does not retry, so the caller must repeat failed calls in a patient series.
+func WithSeries(ctx context.Context, patient bool) context.Context {
+	return context.WithValue(ctx, seriesKey{}, &series{patient: patient})
+}
+
+// seriesOf returns the series of ctx. Without one, a call is a patient series of its own.
+func seriesOf(ctx context.Context) *series {
+	if s, ok := ctx.Value(seriesKey{}).(*series); ok {
+		return s
+	}
+	return &series{patient: true}
+}
+
 // RetrySkipped runs f, which must reach every running server, and must be idempotent. If f fails
 // after VisitAll has skipped a slow server, it runs again, and VisitAll treats no server as
 // optional. So a slow server does not delay the others for long, and still gets its turn.
 func RetrySkipped(ctx context.Context, f func(context.Context) error) error {
 	var first pass
 	err := f(context.WithValue(ctx, passKey{}, &first))
-	if err == nil || !first.skipped.Load() || ctx.Err() != nil {
+	if err == nil || !first.skipped.Load() || ctx.Err() != nil || !seriesOf(ctx).patient {
 		return err
 	}
 	again := f(context.WithValue(ctx, passKey{}, &pass{patient: true}))
@@ -55,6 +79,8 @@ func RetrySkipped(ctx context.Context, f func(context.Context) error) error {
 //   - Once a call has returned or invoked `enough`, the others get two thirds of the time left.
 //   - After `enough`, the first `optional` servers get `patience` in total, or twice the time that
 //     has passed if that is longer, but at most half of the time left in ctx.
+//   - After `enough`, a server that hung earlier (see WithSeries) gets twice the time that has
+//     passed.
 //
 // A connection that a call opens in time stays usable until ctx is done.
 func (s Step) VisitAll(
@@ -67,23 +93,35 @@ func (s Step) VisitAll(
 	}
 	late, limit := newLimit(ctx)
 	early, skipOptional := context.WithCancel(late)
-	start := time.Now()
+	brief, skipHung := context.WithCancel(late)
+	calls, start := seriesOf(ctx), time.Now()
 	enough := sync.OnceFunc(func() {
 		limit()
 		took := time.Since(start)
 		time.AfterFunc(min(max(patience-took, took), timeLeft(ctx)/2), skipOptional)
+		time.AfterFunc(min(took, timeLeft(ctx)/2), skipHung)
 	})
 	errs := make([]error, len(all))
 	var visits sync.WaitGroup
 	for i, a := range all {
 		skip := late
-		if i < optional {
+		_, hung := calls.hung.Load(a.String())
+		if hung {
+			skip = brief
+		} else if i < optional {
 			skip = early
 		}
 		visits.Go(func() {
 			defer limit()
 			errs[i] = s.visitUntil(ctx, skip, a, func(ctx context.Context) error { return visit(ctx, i, enough) })
-			if p != nil && i < optional && errors.Is(errs[i], ErrSkipped) {
+			switch cut := skip.Err() != nil && errors.Is(errs[i], ErrDown); {
+			case !cut:
+				calls.hung.Delete(a.String())
+			case hung: // the wait was too brief to show that the server is down
+				errs[i] = Annotate(errs[i], ErrSkipped, "")
+			case !calls.patient, i >= optional && errors.Is(errs[i], ErrSkipped): // no longer wait will follow
+				calls.hung.Store(a.String(), true)
+			case p != nil && errors.Is(errs[i], ErrSkipped):
 				p.skipped.Store(true)
 			}
 		})

@@ -140,3 +140,55 @@ func TestFindFirstSkipsUnreachableServer(t *testing.T) {
 		})
 	}
 }
+
+// A series waits only once for a server that does not respond. A patient series always waits for a
+// slow server. A brief wait never counts as proof that a server is down.
+func TestSeriesWaitsOnce(t *testing.T) {
+	for name, c := range map[string]struct {
+		patient  bool
+		optional int
+		login    time.Duration
+		op       string // the operation that is pending when the call is canceled
+		succeeds bool
+	}{
+		"hung":                   {false, 2, time.Hour, "read", false},
+		"hung and required":      {false, 1, time.Hour, "read", false},
+		"slow":                   {false, 2, 8 * time.Second, "read", false},
+		"powered off":            {false, 2, time.Hour, "dial", false},
+		"patient, hung":          {true, 2, time.Hour, "read", false},
+		"patient, hung required": {true, 1, time.Hour, "read", false},
+		"patient, slow":          {true, 2, 8 * time.Second, "read", true},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			series, all := WithSeries(t.Context(), c.patient), []Address{{Host: "primary"}, {Host: "replica"}}
+			logins := []time.Duration{10 * time.Millisecond, c.login}
+			visit := func(ctx context.Context, i int, enough func()) error {
+				select {
+				case <-time.After(logins[i]):
+					enough()
+					return nil
+				case <-ctx.Done():
+					return Step{}.NetworkError(ctx, all[i], &net.OpError{Op: c.op, Err: ctx.Err()})
+				}
+			}
+			call := func() error {
+				ctx, cancel := context.WithTimeout(series, 20*time.Second)
+				defer cancel()
+				return RetrySkipped(ctx, func(ctx context.Context) error {
+					return Step{}.VisitAll(ctx, all, c.optional, Patience, visit)[1]
+				})
+			}
+			first, start := call(), time.Now()
+			second := call()
+			if took := time.Since(start); (first == nil) != c.succeeds || (second == nil) != c.succeeds ||
+				!c.succeeds && (took > time.Second || !errors.Is(second, ErrSkipped)) {
+				t.Errorf("%s: %v, and then %v after %v", name, first, second, took)
+			}
+			for _, logins[1] = range []time.Duration{logins[0], time.Second} {
+				if err := call(); err != nil {
+					t.Errorf("%s: after the server has recovered: %v", name, err)
+				}
+			}
+		})
+	}
+}

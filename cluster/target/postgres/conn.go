@@ -162,8 +162,6 @@ func loginError(ctx context.Context, s target.Step, at server, err error, role s
 				"%s offers no TLS: set ssl (PostgreSQL) or client_tls_sslmode (PgBouncer) there, or option tls", at)
 		case certificate, ctx.Err() != nil, target.IsBlocked(err):
 			return s.NetworkError(ctx, at.Address, err)
-		case errors.Is(err, context.DeadlineExceeded):
-			return s.Transient(errDown, "%s does not respond in time", at)
 		}
 		return markError(s.NetworkError(ctx, at.Address, err), errDown)
 	}

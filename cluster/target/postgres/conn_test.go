@@ -2,6 +2,7 @@ package postgres
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net"
 	"sync/atomic"
@@ -13,6 +14,7 @@ import (
 	"github.com/hizo/hizo/cluster/target"
 	"github.com/hizo/hizo/cluster/target/servertest"
 	"github.com/hizo/hizo/crypto/secret"
+	"github.com/hizo/hizo/transport/outbound"
 )
 
 // The memory of a session is reserved only until its call returns.
@@ -121,4 +123,22 @@ func serveTwoAddresses(conn net.Conn) {
 	}
 	response, _ := m.Pack()
 	_, _ = conn.Write(append([]byte{0, byte(len(response))}, response...))
+}
+
+// A server counts as down if its name does not exist, but not if the resolver fails.
+func TestResolverFailureIsNotDown(t *testing.T) {
+	for name, c := range map[string]struct {
+		cause   error
+		skipped bool
+	}{
+		"NXDOMAIN":  {&net.DNSError{IsNotFound: true}, false},
+		"SERVFAIL":  {&net.DNSError{IsTemporary: true}, true},
+		"timeout":   {&net.DNSError{IsTimeout: true, UnwrapErr: context.DeadlineExceeded}, true},
+		"allowlist": {&outbound.NotAllowedError{Unresolved: true}, true},
+	} {
+		err := loginError(t.Context(), target.Step{}, server{}, &net.OpError{Op: "dial", Err: c.cause}, "", false)
+		if isDown(err) == c.skipped || errors.Is(err, target.ErrSkipped) != c.skipped {
+			t.Errorf("%s: down is %t for %v", name, isDown(err), err)
+		}
+	}
 }
