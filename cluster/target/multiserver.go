@@ -43,7 +43,7 @@ type seriesKey struct{}
 
 // WithSeries returns a context for many calls to the same servers. Once a call has waited for a
 // server in vain, the later calls wait only briefly for it, until it responds again. If `patient`
-// is false, RetrySkipped does not retry, so the caller must repeat failed calls in a patient series.
+// is false, RetrySkipped does not retry, so the caller must repeat a failure in a patient series.
 func WithSeries(ctx context.Context, patient bool) context.Context {
 	return context.WithValue(ctx, seriesKey{}, &series{patient: patient})
 }
