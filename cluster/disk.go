@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"github.com/hizo/hizo/cluster/internal/membership"
 	"github.com/hizo/hizo/cluster/internal/replica"
 	"github.com/hizo/hizo/cluster/peerpb"
 )
@@ -91,5 +92,5 @@ func (n *Node) transferForDiskSpace() error {
 	if len(n.replica.Voters()) < 2 {
 		return ErrDiskFull
 	}
-	return n.membership.Leadership.Transfer(ctx, "the disk is nearly full", "")
+	return n.membership.Leadership.Transfer(ctx, membership.ReasonDiskLow, "")
 }

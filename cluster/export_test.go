@@ -160,6 +160,11 @@ func (n *Node) TransferRaw(to string) error {
 	return n.replica.Raft.LeadershipTransferToServer(raft.ServerID(to), raft.ServerAddress(to)).Error()
 }
 
+// TransferFor transfers leadership to the best candidate, as the node does for the given reason.
+func (n *Node) TransferFor(ctx context.Context, why string) error {
+	return n.membership.Leadership.Transfer(ctx, why, "")
+}
+
 // RaftTransport returns Raft's transport over a peer port, as nodes use it.
 func RaftTransport(stream raft.StreamLayer) interface {
 	raft.Transport

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"time"
 
+	"github.com/hizo/hizo/cluster/internal/membership"
 	"github.com/hizo/hizo/cluster/internal/replica"
 	"github.com/hizo/hizo/crypto/aad"
 	"github.com/hizo/hizo/crypto/identity"
@@ -94,7 +95,7 @@ func (n *Node) runSealTransferTask(ctx context.Context) {
 			seen = 0
 		} else if seen++; seen == patience {
 			seen = 0
-			n.membership.Leadership.TryTransfer(ctx, "the seal is not responding", "")
+			n.membership.Leadership.TryTransfer(ctx, membership.ReasonSealFailing, "")
 		}
 	}
 }

@@ -209,7 +209,7 @@ func (n *Node) LeaderChanged() <-chan struct{} { return n.replica.Leaders.Next()
 // back. If `to` is set, the new leader does not hand over to a preferred leader for its whole term.
 // If `to` is empty, the old leader stops being a preferred leader until it restarts or leads again.
 func (n *Node) TransferLeadership(ctx context.Context, to string) error {
-	if err := n.membership.Leadership.Transfer(ctx, "asked for", to); err != nil {
+	if err := n.membership.Leadership.Transfer(ctx, membership.ReasonRequested, to); err != nil {
 		return err
 	}
 	n.overridePreference(to)

@@ -147,7 +147,7 @@ func (n *Node) Close(ctx context.Context) error {
 		return nil
 	}
 	if n.replica.Raft.State() == raft.Leader {
-		n.membership.Leadership.TryTransfer(ctx, "this node stops", "")
+		n.membership.Leadership.TryTransfer(ctx, membership.ReasonShutdown, "")
 	}
 	err := n.replica.Stop(func() {
 		for _, s := range n.servers {

@@ -6,6 +6,8 @@ import (
 	"net"
 	"net/netip"
 	"time"
+
+	"github.com/hizo/hizo/transport/outbound"
 )
 
 // fallbackDelay is how long to wait for a dial by host name before also dialing the member's last
@@ -92,7 +94,12 @@ func (TCP) Listen(addr string) (net.Listener, error) {
 	return (&net.ListenConfig{KeepAliveConfig: keepAlive}).Listen(context.Background(), "tcp", addr)
 }
 
-// Dial implements Network. It returns the errors of net.Dial.
+// Dial implements Network. It uses no proxy, resolves names as outbound.Lookup does, and returns
+// the errors of net.Dial.
 func (TCP) Dial(ctx context.Context, addr string) (net.Conn, error) {
-	return (&net.Dialer{KeepAliveConfig: keepAlive}).DialContext(ctx, "tcp", addr)
+	conn, err := outbound.Dial(ctx, outbound.Direct, addr)
+	if tcp, ok := conn.(*net.TCPConn); ok {
+		_ = tcp.SetKeepAliveConfig(keepAlive) // net.Dialer ignores this error too
+	}
+	return conn, err
 }

@@ -19,7 +19,9 @@ func (e *StalledError) Error() string {
 }
 
 // guard runs a write, and exits the process if the write exceeds the deadline while
-// Config.BlocksFailover is true. Otherwise it waits for the disk, as during a SAN failover.
+// Config.BlocksFailover is true. Otherwise it waits for the disk. If all nodes' disks pause, as
+// during a SAN failover, the followers wait, but the leader exits: it cannot tell that their disks
+// are paused too.
 //
 // Exiting lets another node take over. A leader whose disk hangs cannot step down, but keeps
 // sending heartbeats (hashicorp/raft issues 503 and 666). Returning an error would be unsafe,

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
-	"net"
 	"os"
 	"strings"
 	"sync"
@@ -15,6 +14,7 @@ import (
 	"github.com/hizo/hizo/cluster/recovery"
 	"github.com/hizo/hizo/cmd/hizod/internal/config"
 	"github.com/hizo/hizo/fsm"
+	"github.com/hizo/hizo/transport"
 )
 
 // probeTimeout is the timeout for connecting to a node that the operator has declared lost. After
@@ -203,7 +203,7 @@ func checkUnreachable(ctx context.Context, plan *recovery.Plan) error {
 			continue
 		}
 		wg.Go(func() {
-			conn, err := new(net.Dialer).DialContext(ctx, "tcp", m.PeerAddr)
+			conn, err := transport.TCP{}.Dial(ctx, m.PeerAddr)
 			if err != nil {
 				return
 			}

@@ -149,8 +149,7 @@ var dialers = map[string][]string{
 // ownDialers lists the files that may use the identifiers in `dialers`.
 var ownDialers = []string{
 	// between nodes
-	"transport/network.go", "transport/clients.go", "cluster/internal/membership/join.go",
-	"cluster/internal/replica/peers.go", "cmd/hizod/recover.go",
+	"transport/clients.go", "cluster/internal/membership/join.go", "cluster/internal/replica/peers.go",
 	// Unix sockets and loopback
 	"cmd/hizo/internal/agent/socket.go", "cmd/hizo/internal/sockpeer/peer.go", "cmd/hizod/notify.go",
 	"cmd/hizod/internal/dev/cluster.go", "cmd/hizod/internal/dev/web.go", "crypto/seal/swtpm/swtpm.go",

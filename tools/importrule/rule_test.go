@@ -170,7 +170,7 @@ func TestOutgoingConnectionsUseOnePackage(t *testing.T) {
 		{"api/a.go", `import "net"; var _, _ = new(net.Dialer), net.Dial`, 2},
 		{"api/a.go", `import "google.golang.org/grpc"; var _ = grpc.NewClient`, 1},
 		{"api/a.go", `import "github.com/go-ldap/ldap/v3"; var _ = ldap.DialURL`, 1},
-		{"transport/network.go", `import "net"; var _ net.Dialer`, 0},
+		{"transport/clients.go", `import "net"; var _ net.Dialer`, 0},
 		{"api/a_test.go", own, 0},
 		{outbound + "/a.go", own, 0},
 	} {

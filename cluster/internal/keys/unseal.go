@@ -138,7 +138,16 @@ func (km *Manager) unsealByQuorum(ctx context.Context) error {
 	} else {
 		km.log.Info("this node has no share of its own", "share_set", stored.Number, "error", err)
 	}
-	asked, err := km.collectShares(ctx, stored, deal, int(deal.Threshold)-len(have))
+	var ask []string
+	for _, id := range stored.Members {
+		if _, member := km.store.Member(id); member && id != km.cfg.ID {
+			ask = append(ask, id)
+		}
+	}
+	asked, err := collectShares(ctx, ask, int(deal.Threshold)-len(have),
+		func(ctx context.Context, id string) (shares.Share, error) {
+			return km.RequestShare(ctx, id, stored.Number, deal)
+		})
 	have = append(have, asked...)
 	if len(have) < int(deal.Threshold) {
 		return errors.Join(&shares.TooFewError{Have: len(have), Need: int(deal.Threshold)}, err)
@@ -172,31 +181,34 @@ func WipeShares(list []shares.Share) {
 	}
 }
 
-// collectShares requests and verifies Shamir shares from other members until it has `need` of them.
-// Each share that a member sends adds an audit record. To keep those records few, collectShares
-// first asks only as many members as necessary, and asks one more member after each failure.
-func (km *Manager) collectShares(
-	ctx context.Context, stored fsm.Deal, deal shares.Deal, need int,
+// shareHedgeDelay is how long collectShares waits for any response before it asks another member.
+const shareHedgeDelay = 3 * time.Second
+
+// collectShares requests Shamir shares from the members in `ask` until it has `need` of them. Each
+// share that a member sends adds an audit record. To keep those records few, collectShares first
+// asks only as many members as necessary. It asks one more member after each failure, and after
+// each shareHedgeDelay without a response.
+func collectShares(
+	ctx context.Context, ask []string, need int, request func(ctx context.Context, id string) (shares.Share, error),
 ) ([]shares.Share, error) {
-	var ask []string
-	for _, id := range stored.Members {
-		if _, member := km.store.Member(id); member && id != km.cfg.ID {
-			ask = append(ask, id)
-		}
-	}
 	type response struct {
 		share shares.Share
 		err   error
 	}
 	results := make(chan response, len(ask))
 	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
 	started, finished := 0, 0
+	defer func() {
+		for cancel(); finished < started; finished++ {
+			surplus := <-results
+			surplus.share.Wipe()
+		}
+	}()
 	start := func() {
 		id := ask[started]
 		started++
 		go func() {
-			share, err := km.RequestShare(ctx, id, stored.Number, deal)
+			share, err := request(ctx, id)
 			results <- response{share, err}
 		}()
 	}
@@ -209,13 +221,18 @@ func (km *Manager) collectShares(
 		if finished == started {
 			break
 		}
-		a := <-results
-		finished++
-		if a.err != nil {
-			errs = append(errs, a.err)
-			continue
+		select {
+		case a := <-results:
+			if finished++; a.err != nil {
+				errs = append(errs, a.err)
+			} else {
+				have = append(have, a.share)
+			}
+		case <-time.After(shareHedgeDelay):
+			if started < len(ask) {
+				start()
+			}
 		}
-		have = append(have, a.share)
 	}
 	return have, errors.Join(errs...)
 }

@@ -3,12 +3,14 @@ package membership
 import (
 	"context"
 	"net"
+	"net/netip"
 	"slices"
 	"sync"
 	"time"
 
 	"github.com/hizo/hizo/cluster/internal/directory"
 	"github.com/hizo/hizo/cluster/internal/replica"
+	"github.com/hizo/hizo/transport/outbound"
 )
 
 // If all nodes restart with new addresses, they cannot elect a leader to record those addresses. So
@@ -70,27 +72,29 @@ func (mm *Manager) locate(ctx context.Context) {
 
 // seedAddrs resolves the configured seed addresses (Config.Seeds). One DNS name may resolve to
 // several addresses.
-func (mm *Manager) seedAddrs(ctx context.Context) (list []string) {
+func (mm *Manager) seedAddrs(ctx context.Context) []string {
 	if mm.cfg.Seeds == nil {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, locateTimeout)
 	defer cancel()
-	for _, seed := range mm.cfg.Seeds() {
+	return slices.Concat(replica.MapConcurrently(mm.cfg.Seeds(), func(seed string) (list []string) {
+		if _, err := netip.ParseAddrPort(seed); err == nil {
+			return []string{seed} // a lookup would drop an IPv6 zone
+		}
 		host, port, err := net.SplitHostPort(seed)
 		if err != nil {
-			continue
+			return nil
 		}
-		hosts, err := net.DefaultResolver.LookupHost(ctx, host)
+		hosts, err := outbound.LookupHost(ctx, host)
 		if err != nil {
 			mm.log.Debug("a seed cannot be resolved", "seed", seed, "error", err)
-			continue
 		}
 		for _, h := range hosts {
 			list = append(list, net.JoinHostPort(h, port))
 		}
-	}
-	return list
+		return list
+	})...)
 }
 
 // isReachableAt reports whether the node at addr authenticates with the member's key.

@@ -50,6 +50,9 @@ type LeadershipTransfer struct {
 const (
 	statusTimeout = 500 * time.Millisecond // timeout for fetching the candidates' status
 	proofTimeout  = 2 * time.Second        // how long the next leader's seal device may take to sign
+	// lastProofTimeout replaces proofTimeout if waiting delays neither another candidate nor a
+	// shutdown.
+	lastProofTimeout = 5 * time.Second
 	// catchUpSlack is the number of log entries by which the next leader may lag when the
 	// leadership transfer starts.
 	catchUpSlack   = 64
@@ -61,10 +64,17 @@ const (
 	raftReadyTimeout = 3 * time.Second // timeout for Raft to accept entries again after a failed transfer
 )
 
-// ReasonClockSkew is the reason given for transferring leadership away from a leader whose clock is
-// wrong. In this case even a sealed node may become the leader. The current leader rejects all
-// records, so no node could unseal until leadership moves.
-const ReasonClockSkew = "clock skew"
+// These reasons for a leadership transfer affect how the next leader is chosen.
+const (
+	// ReasonClockSkew means that the leader's clock is wrong. In this case even a sealed node may
+	// become the leader. The current leader rejects all records, so no node could unseal until
+	// leadership moves.
+	ReasonClockSkew   = "clock skew"
+	ReasonDiskLow     = "the disk is nearly full"
+	ReasonSealFailing = "the seal is not responding"
+	ReasonShutdown    = "this node stops"
+	ReasonRequested   = "asked for" // by an operator, or by hizod before a shutdown
+)
 
 // TryTransfer is a best-effort Transfer. It acts only if this node is the leader and there is
 // another voter.
@@ -91,12 +101,17 @@ func (lt *LeadershipTransfer) Transfer(ctx context.Context, why, to string) (err
 			lt.log.Info("transferred leadership", "why", why, "to", chosen, "took", time.Since(begun))
 		}
 	}()
-	successors, err := lt.successors(ctx, to, lt.keys.Sealed() || why == ReasonClockSkew)
+	successors, err := lt.successors(ctx, to, lt.allowsSealed(why, to))
 	if err != nil {
 		return err
 	}
+	mayBeStopping := to == "" && (why == ReasonShutdown || why == ReasonRequested)
 	for _, chosen = range successors {
-		if err = lt.proveSeal(ctx, chosen); err == nil {
+		timeout := proofTimeout
+		if chosen == successors[len(successors)-1] && !mayBeStopping {
+			timeout = lastProofTimeout
+		}
+		if err = lt.proveSeal(ctx, chosen, timeout); err == nil {
 			err = lt.drainAndTransfer(ctx, chosen)
 		}
 		if err == nil || !lt.replica.IsLeader() || ctx.Err() != nil {
@@ -106,11 +121,24 @@ func (lt *LeadershipTransfer) Transfer(ctx context.Context, why, to string) (err
 	return err
 }
 
+// allowsSealed reports whether a sealed voter can be the next leader.
+func (lt *LeadershipTransfer) allowsSealed(why, to string) bool {
+	switch {
+	case lt.keys.Sealed() || why == ReasonClockSkew:
+		return true
+	case why == ReasonDiskLow || why == ReasonSealFailing:
+		// This leader serves more requests than a sealed one, and would not get leadership back.
+		// But if it cannot commit records, no voter can unseal until leadership moves.
+		return !lt.replica.Proposer.Accepting() || lt.replica.Disk.Status().Full
+	}
+	return to == "" // this node is leaving, and an election could choose a sealed voter too
+}
+
 // proveSeal checks that a member's seal device works right now, by having it sign a clock reading.
 // The member's own health report is not enough. The report is a few seconds old, so it misses an
 // outage of all seal devices that has just begun.
-func (lt *LeadershipTransfer) proveSeal(ctx context.Context, id string) error {
-	ctx, cancel := context.WithTimeout(ctx, proofTimeout)
+func (lt *LeadershipTransfer) proveSeal(ctx context.Context, id string, timeout time.Duration) error {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	reply, err := lt.peers.Client(id).Clock(ctx, &peerpb.ClockRequest{Sign: true})
 	if err = replica.FromStatusError(err); err == nil {
@@ -148,7 +176,12 @@ func (lt *LeadershipTransfer) successors(ctx context.Context, to string, evenSea
 	}
 	ids := make([]string, 0, len(found))
 	for _, c := range found {
-		ids = append(ids, c.ID)
+		if evenSealed || !c.Sealed {
+			ids = append(ids, c.ID)
+		}
+	}
+	if len(ids) == 0 {
+		return nil, fmt.Errorf("%w: the voters that could lead are sealed", ErrLeadershipTransfer)
 	}
 	return ids, nil
 }

@@ -93,7 +93,8 @@ func (g *AppendGuard) AppendEntries(
 }
 
 // othersHaveQuorum reports whether the voters that the leader can reach form a quorum without it.
-// It relies on heartbeats, which continue while the leader's disk hangs. It never blocks.
+// It relies on heartbeats, which continue while the leader's disk hangs. Heartbeats do not use the
+// followers' disks either, so a voter whose disk hangs counts as reachable. It never blocks.
 func (g *AppendGuard) othersHaveQuorum(leader string, voters []string) bool {
 	reachable := 0
 	for _, id := range voters {

@@ -68,7 +68,7 @@ func (r *Replica) openStorage() (_ *Replica, err error) {
 	return r, nil
 }
 
-// blocksFailover reports whether this node leads voters that could elect another leader without it.
+// blocksFailover reports whether this node leads, and reaches voters that form a quorum without it.
 func (r *Replica) blocksFailover() bool {
 	return r.started.Load() && r.IsLeader() && r.transport.othersHaveQuorum(r.Config.ID, r.Voters())
 }
