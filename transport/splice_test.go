@@ -381,6 +381,7 @@ func TestSpliceDialsInTheBackground(t *testing.T) {
 		t.Errorf("%q serves", got)
 	}
 	ended(t, "a client of a leader that has gone", stuck)
+	eventually(t, "its slot is released", func() bool { return s.slots.Used() == 0 })
 	leader.set("n1", "")
 	stuck = tcp(t, s.Addr())
 	eventually(t, "one is being passed on", func() bool { return s.slots.Used() == 1 })
