@@ -12,6 +12,7 @@ import (
 	"github.com/hizo/hizo/api"
 	"github.com/hizo/hizo/api/apitest"
 	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/cluster/clustertest"
 	"github.com/hizo/hizo/cluster/rotate"
 	"github.com/hizo/hizo/fsm"
 )
@@ -283,6 +284,43 @@ func TestOverviewNamesARevocationThatFails(t *testing.T) {
 		f.check(f.propose("user/alice", &fsm.LeaseOutcomes{Outcomes: []fsm.LeaseOutcome{step.outcome}}))
 		if got := namesWith(t, f.Engineer, hizov1.LeaseRevocationFailing); len(got) != step.items {
 			t.Errorf("after %+v: %q", step.outcome, got)
+		}
+	}
+}
+
+func TestOverviewFindsDenialsAmongManyRecords(t *testing.T) {
+	t.Parallel()
+	clock := new(clustertest.Clock)
+	c := apitest.Start(t, apitest.Options{Options: clustertest.Options{Nodes: 1, Clock: clock}})
+	bob := c.User("bob")
+	for range 10 {
+		_, err := bob.Secrets().Reveal(t.Context(), &hizov1.RevealRequest{Vault: "ml", Path: "db"})
+		if why(err) != hizov1.ReasonPermissionDenied {
+			t.Fatal(err)
+		}
+	}
+	c.FillLog(t, 6000, "")
+	if got := namesWith(t, c.Engineer, hizov1.DenialsBurst); !slices.Equal(got, []string{"user/bob"}) {
+		t.Errorf("bursts: %v", got)
+	}
+	clock.Advance(11 * time.Minute)
+	if got := namesWith(t, c.Engineer, hizov1.DenialsBurst); len(got) > 0 {
+		t.Errorf("bursts after 11 minutes: %v", got)
+	}
+}
+
+func TestAMemberWithAFullDiskDoesNotWork(t *testing.T) {
+	t.Parallel()
+	var stalled, full atomic.Bool
+	c := apitest.Start(t, apitest.Options{
+		Options: clustertest.Options{Nodes: 1},
+		Wrap:    func(_ string, n api.Node) api.Node { return failing{n, &stalled, &full} },
+	})
+	for _, want := range []bool{true, false} {
+		full.Store(!want)
+		got, err := c.Engineer.Cluster().Members(t.Context(), &hizov1.MembersRequest{})
+		if err != nil || got.GetMembers()[0].GetWorking() != want {
+			t.Errorf("want working %t: %v, %v", want, got, err)
 		}
 	}
 }

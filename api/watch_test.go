@@ -680,6 +680,70 @@ func TestLeaderlessNodeClosesWatches(t *testing.T) {
 	}
 }
 
+// failing is a node that appears to be stalled, or to have a full disk, while the flag is set.
+type failing struct {
+	api.Node
+	stalled, full *atomic.Bool
+}
+
+func (n failing) Stalled() error {
+	if n.stalled.Load() {
+		return errors.New("stalled")
+	}
+	return nil
+}
+
+func (n failing) Status() cluster.Status {
+	st := n.Node.Status()
+	st.Disk.Full = n.full.Load()
+	for i := range st.Members {
+		st.Members[i].Report = &cluster.Report{DiskFull: st.Disk.Full}
+	}
+	return st
+}
+
+// A follower that applies no entries would keep revocations from its watches, so it closes them.
+func TestFailingFollowerClosesWatches(t *testing.T) {
+	t.Parallel()
+	var stalled, full atomic.Bool
+	c := apitest.Start(t, apitest.Options{
+		Limits: api.Limits{LeaderlessWatch: time.Second},
+		Wrap:   func(_ string, n api.Node) api.Node { return failing{n, &stalled, &full} },
+	})
+	c.Vault("ml")
+	caughtUp(c)
+	follower := c.Nodes[0]
+	if follower.ID == c.Leader().ID {
+		follower = c.Nodes[1]
+	}
+	ctx, cancel := context.WithTimeout(bearer(t.Context(), c.Engineer.Token), 30*time.Second)
+	defer cancel()
+	watches := hizov1.NewWatchServiceClient(raw(t, c.Addr(follower.ID)))
+	open := func() (hizov1.WatchService_WatchClient, error) {
+		stream, err := watches.Watch(ctx, vaultFilter(""))
+		if err == nil {
+			_, err = stream.Recv()
+		}
+		return stream, err
+	}
+	for _, fault := range []*atomic.Bool{&stalled, &full} {
+		var stream hizov1.WatchService_WatchClient
+		var err error
+		c.Await("a watch", func() bool { stream, err = open(); return err == nil })
+		fault.Store(true)
+		for err == nil {
+			_, err = stream.Recv()
+		}
+		if why(err) != hizov1.ReasonBehind {
+			t.Fatalf("ended with %v", err)
+		}
+		if _, err := open(); why(err) != hizov1.ReasonBehind {
+			t.Errorf("opened again: %v", err)
+		}
+		fault.Store(false)
+	}
+}
+
 // uninformed is a node that appears to lag behind the leader while `behind` is set.
 type uninformed struct {
 	api.Node

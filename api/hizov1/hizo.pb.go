@@ -7277,6 +7277,7 @@ type Member struct {
 	// last Raft index that the member reported as applied; 0 if it has not responded yet
 	AppliedIndex  uint64 `protobuf:"varint,14,opt,name=applied_index,json=appliedIndex,proto3" json:"applied_index,omitempty"`
 	LagMs         int64  `protobuf:"varint,15,opt,name=lag_ms,json=lagMs,proto3" json:"lag_ms,omitempty"` // replication lag; 0 if the member has caught up
+	Working       bool   `protobuf:"varint,16,opt,name=working,proto3" json:"working,omitempty"`          // false if the member is unreachable or quarantined, or its disk is full
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -7414,6 +7415,13 @@ func (x *Member) GetLagMs() int64 {
 		return x.LagMs
 	}
 	return 0
+}
+
+func (x *Member) GetWorking() bool {
+	if x != nil {
+		return x.Working
+	}
+	return false
 }
 
 type PromoteRequest struct {
@@ -10220,7 +10228,7 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\x0fMembersResponse\x12)\n" +
 	"\amembers\x18\x01 \x03(\v2\x0f.hizo.v1.MemberR\amembers\x125\n" +
 	"\x14verified_backup_unix\x18\x02 \x01(\x03H\x00R\x12verifiedBackupUnix\x88\x01\x01B\x17\n" +
-	"\x15_verified_backup_unix\"\xbf\x03\n" +
+	"\x15_verified_backup_unix\"\xd9\x03\n" +
 	"\x06Member\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1b\n" +
 	"\tpeer_addr\x18\x02 \x01(\tR\bpeerAddr\x12\x1f\n" +
@@ -10239,7 +10247,8 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\x05level\x18\f \x01(\rR\x05level\x12%\n" +
 	"\x0eunreachable_ms\x18\r \x01(\x03R\runreachableMs\x12#\n" +
 	"\rapplied_index\x18\x0e \x01(\x04R\fappliedIndex\x12\x15\n" +
-	"\x06lag_ms\x18\x0f \x01(\x03R\x05lagMs\"$\n" +
+	"\x06lag_ms\x18\x0f \x01(\x03R\x05lagMs\x12\x18\n" +
+	"\aworking\x18\x10 \x01(\bR\aworking\"$\n" +
 	"\x0ePromoteRequest\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\"#\n" +
 	"\rDemoteRequest\x12\x12\n" +

@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"time"
 
+	"github.com/hizo/hizo/api/internal/lag"
 	"github.com/hizo/hizo/cluster"
 )
 
@@ -41,7 +42,7 @@ type Readiness struct {
 }
 
 // evaluateReadiness derives a node's readiness from its status and the results of
-// lagTracker.behind.
+// lag.Tracker.Behind.
 func evaluateReadiness(st cluster.Status, late, silent time.Duration) Readiness {
 	r := Readiness{
 		Node: st.ID, Initialized: st.Initialized, Sealed: st.Sealed || st.SealedFlag, Leading: st.IsLeader,
@@ -49,7 +50,7 @@ func evaluateReadiness(st cluster.Status, late, silent time.Duration) Readiness 
 	}
 	// If the leader has stopped responding, report at least the time since its last response as
 	// replication lag.
-	if st.Leader.ID != "" && silent > maxLag {
+	if st.Leader.ID != "" && silent > lag.MaxLate {
 		r.LagMS = max(late, silent).Milliseconds()
 	}
 	addReason := func(reason, format string, args ...any) {
@@ -73,10 +74,10 @@ func evaluateReadiness(st cluster.Status, late, silent time.Duration) Readiness 
 	case st.IsLeader && !st.Accepting:
 		addReason(Leaderless,
 			"this node leads, but commits no requests: if that lasts, check the voters' clocks and seals")
-	case late > maxLag:
+	case late > lag.MaxLate:
 		addReason(Behind,
 			"the state of this node is %s behind its leader's: it catches up by itself while it can reach the leader and its disk keeps up", late.Round(100*time.Millisecond))
-	case silent > 2*maxLag:
+	case silent > lag.MaxSilent:
 		addReason(Behind,
 			"the leader %s has not reported its applied index for %s: this node may be partitioned from it",
 			st.Leader.ID, silent.Round(time.Second))
@@ -113,7 +114,7 @@ func (s *Server) Readiness() Readiness {
 	if err := node.Stalled(); err != nil { // check this first, because other calls may block
 		return Readiness{Node: s.cfg.Node, Reasons: []Reason{{Stalled, err.Error()}}}
 	}
-	late, silent := s.lag.behind(node.Applied())
+	late, silent := s.lag.Behind(node.Applied())
 	return evaluateReadiness(node.Status(), late, silent)
 }
 

@@ -22,6 +22,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/hizo/hizo/api/internal/lag"
 	"github.com/hizo/hizo/cluster"
 	"github.com/hizo/hizo/fsm"
 	"github.com/hizo/hizo/transport/limit"
@@ -56,7 +57,7 @@ type Server struct {
 	log  *slog.Logger
 	http *http.Server
 	addr net.Addr
-	lag  *lagTracker
+	lag  *lag.Tracker
 
 	counts countCache
 
@@ -94,7 +95,7 @@ func Listen(cfg Config) (*Server, error) {
 		return nil, fmt.Errorf("observe.listen: %w", err)
 	}
 	l = limit.NewPublicSlots(maxConnections).Listener(l, func(netip.Addr) {})
-	s := &Server{cfg: cfg, log: cfg.Logger.With("component", "observe"), addr: l.Addr(), lag: newLagTracker(cfg.Clock)}
+	s := &Server{cfg: cfg, log: cfg.Logger.With("component", "observe"), addr: l.Addr(), lag: lag.NewTracker(cfg.Clock)}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /healthz", s.healthz)
@@ -123,7 +124,7 @@ func (s *Server) Addr() string { return s.addr.String() }
 func (s *Server) Attach(node Node, metrics prometheus.Gatherer) {
 	a := &attached{node, metrics}
 	s.node.Store(a)
-	s.pollers.Go(func() { s.lag.run(s.ctx, a) })
+	s.pollers.Go(func() { s.lag.Run(s.ctx, a) })
 }
 
 // Stopping makes /readyz fail from now on, and stops reading from the node. Call it before the node

@@ -65,14 +65,13 @@ type faultTolerance struct {
 	Spare          int // how many more voters can fail; negative if quorum is already lost
 }
 
-// faultToleranceOf computes the fault tolerance of a cluster. It counts a quarantined voter as
-// missing, because such a node cannot become the leader.
+// faultToleranceOf computes the fault tolerance of a cluster.
 func faultToleranceOf(members []*hizov1.Member) (m faultTolerance) {
 	for _, member := range members {
 		if !member.Voter {
 			continue
 		}
-		if m.Voters++; member.UnreachableMs > 0 || member.Quarantined {
+		if m.Voters++; !member.Working {
 			m.Missing = append(m.Missing, member.Id)
 		}
 	}

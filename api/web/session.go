@@ -80,15 +80,21 @@ func logIn(r *request) (outcome, error) {
 	login, err := hizov1.NewAuthServiceClient(r.conn).Login(r.ctx, &hizov1.LoginRequest{
 		User: r.get("user"), Password: []byte(r.PostFormValue("password")),
 	})
-	if reason := reasonOf(err); isTransient(err) || reason == hizov1.ReasonRateLimited ||
-		reason == hizov1.ReasonSealed || reason == hizov1.ReasonLevel {
-		return outcome{}, err
-	}
 	if err != nil {
-		return outcome{}, invalid("The login has failed. Check the name and the password, or ask a SecurityEngineer.")
+		return outcome{}, loginError(err)
 	}
 	r.setSession(login.GetToken())
 	return outcome{Go: "/"}, nil
+}
+
+// loginError returns the error to show for a failed login. All rejections of the credentials get
+// the same text, so that it does not reveal whether the account exists.
+func loginError(err error) error {
+	switch reasonOf(err) {
+	case hizov1.ReasonUnauthenticated, hizov1.ReasonPermissionDenied, hizov1.ReasonInvalid:
+		return invalid("The login has failed. Check the name and the password, or ask a SecurityEngineer.")
+	}
+	return err
 }
 
 // logOut revokes the session. It also succeeds if the session is already gone, for example after an

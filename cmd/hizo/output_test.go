@@ -40,7 +40,7 @@ func TestFormats(t *testing.T) {
 		{
 			Id: "n1", Level: 1, PeerAddr: "10.0.0.1:7301", ClientAddr: "10.0.0.1:7300",
 			KeyFingerprint: strings.Repeat("ab", 32), SealKind: "pkcs11", Approved: true, Voter: true, Leader: true,
-			HoldsShare: true,
+			HoldsShare: true, Working: true,
 		},
 		{
 			Id: "node-two", Level: 1, PeerAddr: "10.0.0.2:7301", KeyFingerprint: strings.Repeat("cd", 32),

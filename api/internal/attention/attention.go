@@ -42,12 +42,18 @@ func Local(st cluster.Status) []*Item {
 	return items
 }
 
+// Working reports whether a member, if it is a voter, counts toward the cluster's fault tolerance.
+// A quarantined node cannot lead, and a node with a full disk stores no log entries.
+func Working(m cluster.MemberStatus) bool {
+	return m.UnreachableFor == 0 && !m.Quarantined && !m.Report.GetDiskFull()
+}
+
 // Quorum returns the problems that affect the Raft voters as a group. The status st must come from
 // the leader.
 func Quorum(st cluster.Status) []*Item {
 	voters, working := countVoters(st), 0
 	for _, m := range st.Members {
-		if m.Voter && m.UnreachableFor == 0 && !m.Quarantined && !m.Report.GetDiskFull() {
+		if m.Voter && Working(m) {
 			working++
 		}
 	}

@@ -52,7 +52,7 @@ type Limits struct {
 	// maximum number of open watch streams per node and per principal, respectively
 	Watchers, WatchersEach int
 	SlowWatch              time.Duration // a watch is closed if its client does not read for this long
-	LeaderlessWatch        time.Duration // watches are closed if the node has no leader for this long
+	LeaderlessWatch        time.Duration // watches are closed if the node has no leader, or lags, for this long
 	Heartbeat              time.Duration // interval of keep-alive comments in server-sent events
 
 	// Half of each of the next four limits is reserved for recently authenticated clients.

@@ -11,6 +11,7 @@ import (
 	"github.com/hizo/hizo/api/apierror"
 	"github.com/hizo/hizo/api/gate"
 	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/internal/attention"
 	"github.com/hizo/hizo/api/internal/request"
 	"github.com/hizo/hizo/api/name"
 	"github.com/hizo/hizo/api/policy"
@@ -53,6 +54,7 @@ func memberToProto(st cluster.Status, m cluster.MemberStatus) *hizov1.Member {
 		SealKind: m.SealKind, Approved: m.Approved, Quarantined: m.Quarantined, Voter: m.Voter,
 		Leader: m.ID == st.Leader.ID, HoldsShare: m.HasShare, NonVoter: m.NonVoter, Level: m.Level,
 		UnreachableMs: m.UnreachableFor.Milliseconds(), AppliedIndex: m.AppliedIndex, LagMs: m.Behind.Milliseconds(),
+		Working: attention.Working(m),
 	}
 }
 

@@ -42,8 +42,10 @@ const (
 
 	burstSize   = 10 // this many denials of one identity within burstWindow count as a burst
 	burstWindow = 10 * time.Minute
-	// burstRecords is how many recent audit records are searched for bursts of denials.
-	burstRecords = 5000
+	// The audit log has no index of decisions. To keep a call cheap, the search for bursts covers at
+	// most the newest burstRecords records, and stops after burstDenials matches.
+	burstRecords = 250_000
+	burstDenials = 5000
 
 	queueSample = 16 // how many leases of each revocation queue are searched for a failure
 )
@@ -377,9 +379,13 @@ func (s *survey) checkAccess() error {
 
 // checkDenials finds the identities with many recent denials.
 func (s *survey) checkDenials() error {
-	end := s.Store.AuditSize()
-	newest := fsm.AuditSpan{From: max(s.Store.AuditFirst(), end-min(end, burstRecords)), To: end}
-	counts, first := map[string]uint32{}, map[string]int64{}
+	spans, err := s.Store.AuditSpans(s.Now-burstWindow.Milliseconds(), 0)
+	if err != nil || len(spans) == 0 {
+		return err
+	}
+	end := spans[0].To // there are several spans only after a clock correction
+	newest := fsm.AuditSpan{From: max(spans[len(spans)-1].From, end-min(end, burstRecords)), To: end}
+	counts, first, denials := map[string]uint32{}, map[string]int64{}, 0
 	for rec, err := range s.Store.AuditFind(s.ctx, newest, fsm.AuditQuery{
 		Where: func(r fsm.AuditRecord) bool { return r.Decision == fsm.Denied },
 	}) {
@@ -389,6 +395,9 @@ func (s *survey) checkDenials() error {
 		if s.age(rec.Time) <= burstWindow {
 			counts[rec.Principal] += max(1, rec.Count)
 			first[rec.Principal] = min(rec.Time, cmp.Or(first[rec.Principal], rec.Time))
+		}
+		if denials++; denials == burstDenials {
+			break
 		}
 	}
 	for _, who := range slices.Sorted(maps.Keys(counts)) {

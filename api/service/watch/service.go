@@ -29,6 +29,9 @@ import (
 // Node is the part of *cluster.Node that the service uses.
 type Node interface {
 	Leader() (cluster.LeaderInfo, bool)
+	LeaderPosition(ctx context.Context) (uint64, error)
+	Stalled() error
+	Status() cluster.Status
 	Store() *fsm.Store
 }
 
@@ -55,6 +58,7 @@ type Service struct {
 	heartbeats heartbeats
 	notes      notes
 	led        atomic.Pointer[time.Time] // last time at which this node knew of a leader; nil if it never has
+	lagging    atomic.Bool               // see measureLag
 }
 
 // New returns the service. The caller must also call Run.
@@ -78,6 +82,8 @@ func (s *Service) Run(ctx context.Context) {
 	var wg sync.WaitGroup
 	wg.Go(func() { s.hub.follow(ctx) })
 	wg.Go(func() { s.checkPeriodically(ctx) })
+	wg.Go(func() { s.measureLag(ctx) })
+	wg.Go(func() { s.closeWhileBehind(ctx) })
 	wg.Go(func() { s.recordHeartbeats(ctx) })
 	wg.Go(func() { s.reviewContinuously(ctx) })
 	wg.Wait()
@@ -97,20 +103,13 @@ const (
 // such as token expiry or loss of the leader. One loop serves all watches. It runs until ctx is
 // done.
 func (s *Service) checkPeriodically(ctx context.Context) {
-	tick := time.NewTicker(watchCheckInterval)
-	defer tick.Stop()
-	for {
-		select {
-		case <-tick.C:
-		case <-ctx.Done():
-			return
-		}
+	everyCheck(ctx, func() {
 		if s.isLeaderless() || !s.gate.Unsealed() {
 			s.hub.wakeAll()
 		} else {
 			s.hub.wakeDue(time.Now(), s.gate.ClusterTime())
 		}
-	}
+	})
 }
 
 // isLeaderless reports whether this node has been without a leader for longer than
@@ -253,6 +252,9 @@ func (s *Service) Watch(req *hizov1.WatchRequest, stream grpc.ServerStreamingSer
 	w, err := s.parseFilters(req)
 	if err != nil {
 		return err
+	}
+	if s.isBehind() {
+		return apierror.New(hizov1.ReasonBehind)
 	}
 	ctx := stream.Context()
 	open := &gate.Call{AllowFollower: true, Prepare: func(a *gate.Attempt) error { return a.SetSubjects(w.subjects) }}
@@ -411,6 +413,9 @@ func (k *watch) sleep(ctx context.Context, sub *subscriber, count uint64) error 
 	case <-k.s.ctx.Done():
 		return apierror.New(hizov1.ReasonShutdown)
 	}
+	if k.s.isBehind() { // check this before reading the store, which may block on a stalled node
+		return apierror.New(hizov1.ReasonBehind)
+	}
 	k.at = k.s.hub.resume(sub)
 	return nil
 }
@@ -446,7 +451,7 @@ func (k *watch) sendPosition(ctx context.Context, resync bool) error {
 // filterEvents returns the events that match the stream and that its caller may see. It returns an
 // error if the caller is no longer allowed to watch.
 func (k *watch) filterEvents(ctx context.Context, events []fsm.Event) ([]*hizov1.WatchResponse_Event, error) {
-	if k.s.isLeaderless() {
+	if k.s.isBehind() || k.s.isLeaderless() {
 		return nil, apierror.New(hizov1.ReasonBehind)
 	}
 	a, err := k.s.gate.Recheck(ctx, k.result, k.call)

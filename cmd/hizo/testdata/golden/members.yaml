@@ -14,6 +14,7 @@ members:
   unreachable_ms: "0"
   applied_index: "0"
   lag_ms: "0"
+  working: true
 - id: node-two
   peer_addr: 10.0.0.2:7301
   client_addr: ""
@@ -29,3 +30,4 @@ members:
   unreachable_ms: "0"
   applied_index: "0"
   lag_ms: "0"
+  working: false

@@ -1,4 +1,6 @@
-package observe
+// Package lag measures how far this node's state is behind its leader's. It asks the leader,
+// because a follower that stores no log entries does not learn from Raft what it is missing.
+package lag
 
 import (
 	"context"
@@ -9,23 +11,24 @@ import (
 	"github.com/hizo/hizo/cluster"
 )
 
-// A node is behind if it has not yet applied a log entry that its leader applied at least maxLag
-// ago.
+// A node is behind if a result of Tracker.Behind exceeds its limit.
 const (
-	pollInterval = time.Second
-	maxLag       = 5 * time.Second
+	MaxLate   = 5 * time.Second
+	MaxSilent = 2 * MaxLate // applies only while a leader is known
 )
 
-// progress is the part of a node that lagTracker uses.
-type progress interface {
+const pollInterval = time.Second
+
+// Node is the part of a node that Tracker uses.
+type Node interface {
 	// LeaderPosition asks the leader for its applied index.
 	LeaderPosition(ctx context.Context) (uint64, error)
 	// Applied returns this node's applied index.
 	Applied() uint64
 }
 
-// lagTracker records the leader's applied indexes that this node has not reached yet.
-type lagTracker struct {
+// Tracker records the leader's applied indexes that this node has not reached yet.
+type Tracker struct {
 	now func() time.Time
 
 	mu     sync.Mutex // guards the fields below
@@ -33,10 +36,11 @@ type lagTracker struct {
 	polled time.Time // start of the last successful poll; until one succeeds, start of the first poll
 }
 
-func newLagTracker(now func() time.Time) *lagTracker { return &lagTracker{now: now} }
+// NewTracker returns a Tracker that reads the time from `now`.
+func NewTracker(now func() time.Time) *Tracker { return &Tracker{now: now} }
 
-// run polls the leader until ctx is done.
-func (l *lagTracker) run(ctx context.Context, node progress) {
+// Run polls the leader until ctx is done.
+func (l *Tracker) Run(ctx context.Context, node Node) {
 	tick := time.NewTicker(pollInterval)
 	defer tick.Stop()
 	for {
@@ -49,7 +53,7 @@ func (l *lagTracker) run(ctx context.Context, node progress) {
 	}
 }
 
-func (l *lagTracker) poll(ctx context.Context, node progress) {
+func (l *Tracker) poll(ctx context.Context, node Node) {
 	ctx, cancel := context.WithTimeout(ctx, pollInterval)
 	defer cancel()
 	begin := l.now()
@@ -65,7 +69,7 @@ func (l *lagTracker) poll(ctx context.Context, node progress) {
 
 // recordFailure records a failed poll of the leader. If this was the very first poll, the leader is
 // considered unresponsive since `at`. Later failures change nothing.
-func (l *lagTracker) recordFailure(at time.Time) {
+func (l *Tracker) recordFailure(at time.Time) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.polled.IsZero() {
@@ -73,17 +77,17 @@ func (l *lagTracker) recordFailure(at time.Time) {
 	}
 }
 
-func (l *lagTracker) record(at time.Time, index, applied uint64) {
+func (l *Tracker) record(at time.Time, index, applied uint64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.polled = at
 	l.lag.Record(at, index, applied)
 }
 
-// behind returns two durations. `late` is the age of the oldest index that the leader has reported
+// Behind returns two durations. `late` is the age of the oldest index that the leader has reported
 // and this node has not applied yet. `silent` is the time since the leader last responded, or
 // negative before the first poll.
-func (l *lagTracker) behind(applied uint64) (late, silent time.Duration) {
+func (l *Tracker) Behind(applied uint64) (late, silent time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	now := l.now()
