@@ -21,6 +21,9 @@ type affinity struct {
 	seed uint64
 	mu   sync.Mutex
 	at   string
+	// full is set when a node rejects the call for lack of room. Such a node still reports that it
+	// is ready, so the next stream does not return to it. Only the caller's goroutine uses full.
+	full bool
 }
 
 type affinityKey struct{}

@@ -385,13 +385,17 @@ func (k *call) handleFailure(ctx context.Context, sent bool, err error) error {
 		k.followLeaderHint(e.Metadata[hizov1.InfoLeaderAddr])
 	case retryLater:
 		wait := e.retryAfter()
+		if other := k.choose(); k.affinity != nil && other != "" && !k.c.suspended(other) {
+			k.wait, k.affinity.full = max(k.wait, min(wait, k.c.cfg.BackoffMax)), true
+			break // any node can serve this call, and the next one may have room
+		}
 		_, queued := k.rateLimitWait(e)
 		if deadline, ok := ctx.Deadline(); wait > k.c.cfg.BackoffMax && !queued || ok && time.Until(deadline) <= wait {
 			return k.finalError(e) // the server's retry delay is too long to wait for
 		}
 		k.wait, k.notLeader = max(k.wait, wait), nil
-		// Mark all nodes as tried, which forces a backoff before the retry. Trying other nodes is
-		// pointless, because they would redirect the call to the node that just asked for a delay.
+		// Mark all nodes as tried, which forces a backoff before the retry. Other nodes would
+		// redirect a call for the leader to the node that just asked for a delay.
 		for _, a := range k.candidates() {
 			k.tried[a] = true
 		}

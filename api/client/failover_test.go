@@ -354,6 +354,47 @@ func TestNodeThatNamesItself(t *testing.T) {
 	})
 }
 
+// A watch moves to another node if its preferred node rejects it, or ends it because it lags.
+func TestWatchLeavesAFullOrLaggingNode(t *testing.T) {
+	for _, tt := range []struct {
+		reason  string
+		accepts bool
+	}{
+		{hizov1.ReasonOverloaded, false}, {hizov1.ReasonRateLimited, false},
+		{hizov1.ReasonBehind, false}, {hizov1.ReasonBehind, true},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			ca := newAuthority(t)
+			nodes := []*node{newVirtualNode(t, ca, ok), newVirtualNode(t, ca, ok)}
+			var preferred atomic.Pointer[node]
+			for _, n := range nodes {
+				n.watch = func(int) error { return nil }
+				n.health = func(string) bool { return tt.reason != hizov1.ReasonBehind }
+				n.endWatch = func() error {
+					if preferred.CompareAndSwap(nil, n); preferred.Load() != n {
+						return nil
+					}
+					return rejection(codes.Unavailable, tt.reason, nil)
+				}
+				if !tt.accepts {
+					n.watch = func(int) error { return n.endWatch() }
+				}
+			}
+			ctx, cancel := context.WithTimeout(t.Context(), 2*client.DefaultReturnEvery)
+			defer cancel()
+			moves := 0
+			for change, err := range newClient(t, ca, nil, nodes...).Watch(ctx, client.WatchConfig{Injectable: true}) {
+				if n := preferred.Load(); err == nil && n != nil && n.addr != change.Vault {
+					moves++
+				}
+			}
+			if moves != 1 {
+				t.Errorf("%+v: %d streams have begun at the other node", tt, moves)
+			}
+		})
+	}
+}
+
 // If its node stops, a watch resumes from its cursor on another node. It moves back when the first
 // node is ready again.
 func TestWatchReturnsToItsPreferredNode(t *testing.T) {

@@ -96,6 +96,7 @@ type node struct {
 	tokens    []string
 	gone      []string                                     // unreachable nodes that the last call reported
 	watch     func(attempt int) error                      // Watch handler; a nil error keeps the stream open
+	endWatch  func() error                                 // if set, its error ends a watch after the first change
 	health    func(service string) bool                    // health check; if nil, the node reports NOT_SERVING
 	respond   func(ctx context.Context, attempt int) error // handler of unary calls; a nil error means success
 	stream    func(hizov1.AuditService_TailServer, int) error
@@ -266,6 +267,11 @@ func (n *node) Watch(_ *hizov1.WatchRequest, s grpc.ServerStreamingServer[hizov1
 		Cursor: n.addr, Events: []*hizov1.WatchResponse_Event{{Kind: "put", Vault: n.addr}},
 	}); err != nil {
 		return err
+	}
+	if n.endWatch != nil {
+		if err := n.endWatch(); err != nil {
+			return err
+		}
 	}
 	<-s.Context().Done()
 	return s.Context().Err()

@@ -157,6 +157,8 @@ func (w *watcher) run(ctx context.Context) error {
 			return err
 		case IsDenial(err):
 			w.denial, k.round = err, 0
+		case received && IsReason(err, hizov1.ReasonBehind):
+			w.c.suspend(w.affinity.where()) // so that the next stream tries the other nodes first
 		}
 		if w.cfg.Retry != nil {
 			w.cfg.Retry(err)
@@ -209,7 +211,10 @@ func (w *watcher) stream(ctx context.Context) (received bool, err error) {
 		if !received {
 			stopTimer()
 			received, w.begun, w.denial, w.token = true, true, nil, token
-			monitor.Go(func() { w.c.awaitPreferredNode(ctx, w.affinity, leave) })
+			if !w.affinity.full {
+				monitor.Go(func() { w.c.awaitPreferredNode(ctx, w.affinity, leave) })
+			}
+			w.affinity.full = false
 		}
 		for _, change := range changes(m, w.req.GetCursor()) {
 			if !w.yield(change, nil) {

@@ -34,6 +34,7 @@ _UNREACHABLE_PAUSE = 1  # an agent that is denied at startup listens for only 3 
 _STOP_TIMEOUT = 5
 
 _MAX_NOTE = 200  # bytes
+_NO_WATCH = ("OVERLOADED", "RATE_LIMITED", "BEHIND", "DISK_FULL")
 
 
 def _limit(pause: float, error: Exception) -> float:
@@ -159,9 +160,16 @@ class Tracker:
             except Exception as error:
                 self._remember(error)
                 self._warn("changes can't be followed", error)
+                self._poll(error)
                 wait = _limit(next(pause), error)
             if self._stopped.wait(wait):
                 return
+
+    def _poll(self, error: Exception) -> None:
+        """Fetches at most once per heartbeat while the nodes reject watches, because a fetch may still work."""
+        if isinstance(error, Error) and error.reason in _NO_WATCH and time.monotonic() - self._refreshed >= _HEARTBEAT:
+            with contextlib.suppress(Exception):  # _fetch drops the value after a denial
+                self.refresh()
 
     def _catch_up(self, version: int) -> None:
         """Fetches until it succeeds. The stream stays open meanwhile, because closing it would release our holds at the agent."""

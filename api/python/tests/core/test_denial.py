@@ -107,6 +107,30 @@ def test_heartbeats_detect_changes_of_access_that_cause_no_event(cluster, secret
     until(served)
 
 
+@pytest.mark.parametrize("reason", ["OVERLOADED", "RATE_LIMITED", "BEHIND", "DISK_FULL"])
+def test_a_follower_polls_while_watches_are_rejected(reason):
+    class Subscription:
+        def start(self):
+            return hizo.Fields("ml/db", 1, {})
+
+        def changes(self):
+            raise from_reason(reason, "no watch")
+
+        def fetch(self, fresh):
+            tracker.stop(exiting=True)
+            raise from_reason("DESTROYED", "the version is destroyed")
+
+        def close(self):
+            pass
+
+    tracker = _tracker.Tracker("ml/db", subscription := Subscription())
+    tracker.attach(subscription, [])
+    tracker.start()
+    until(lambda: tracker.outdated(1), "the denial")
+    with pytest.raises(hizo.NotFound):
+        tracker.current()
+
+
 def test_a_denial_drains_pools_and_calls_no_callback():
     class Pool:
         def sweep(self):

@@ -30,6 +30,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"syscall"
 	"time"
 
 	"github.com/hizo/hizo/api/client"
@@ -124,20 +125,20 @@ func New(opts Options) (*Agent, error) {
 func (a *Agent) Run(ctx context.Context) (int, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer a.reloads.wait()
+	var caching sync.WaitGroup
+	defer caching.Wait()
 	defer cancel()
 	set, until, err := a.fetchInitial(ctx)
 	if err != nil {
-		if values.IsDenial(err) && a.cfg.Socket != nil {
-			serveDenial(ctx, *a.cfg.Socket, a.log)
-		}
-		return 0, err
+		return 0, FailStartup(ctx, a.cfg, a.log, err)
 	}
 	cached := !until.IsZero()
 	if len(a.cfg.OnDemand()) > 0 {
 		a.processes = newProcesses(watchSecrets(ctx, a.cluster, a.cfg.Execution, a.log))
 		a.source = confirmingSource{a.source, a.processes}
 	}
-	defer a.closeServers()
+	closeServers := sync.OnceFunc(a.closeServers)
+	defer closeServers()
 	if err := a.listen(); err != nil {
 		return 0, err
 	}
@@ -148,7 +149,8 @@ func (a *Agent) Run(ctx context.Context) (int, error) {
 		said = nil
 	} else if a.source.Outdated() {
 		if set, until, err = a.fetchInitial(ctx); err != nil {
-			return 0, err
+			closeServers()
+			return 0, FailStartup(ctx, a.cfg, a.log, err)
 		}
 		cached = !until.IsZero()
 	}
@@ -168,7 +170,30 @@ func (a *Agent) Run(ctx context.Context) (int, error) {
 		}
 	}
 	a.listeners.running = true
-	return a.follow(ctx, set, a.serve(values.Follow(ctx, a.source, cached, a.note)))
+	toCache := make(chan *values.Set, 1)
+	caching.Go(func() { a.keepCache(ctx, toCache) })
+	return a.follow(ctx, set, a.serve(values.Follow(ctx, a.source, cached, a.note), toCache))
+}
+
+// FailStartup handles an error of the agent's login or of its initial fetch, and returns that
+// error. If it is a denial, FailStartup first removes the files and the cache of an earlier run,
+// and serves the denial on the socket for a few seconds.
+func FailStartup(ctx context.Context, cfg *Config, log *slog.Logger, err error) error {
+	if !values.IsDenial(err) {
+		return err
+	}
+	denied := &values.Set{Denied: err}
+	for _, f := range cfg.Files {
+		_, failed := (&file{FileConfig: f}).update(denied)
+		err = errors.Join(err, failed)
+	}
+	if cfg.Cache != nil {
+		err = errors.Join(err, (&cache{CacheConfig: *cfg.Cache}).drop())
+	}
+	if cfg.Socket != nil {
+		serveDenial(ctx, *cfg.Socket, log)
+	}
+	return err
 }
 
 // canWaitForFiles reports whether the agent should start although some files were not written. Each
@@ -215,16 +240,12 @@ func (a *Agent) follow(ctx context.Context, set *values.Set, news <-chan *values
 			}
 			set, initial = next, false
 			a.retry.Reset()
-			a.retryAfter(errors.Join(a.updateCache(set), a.update(set)))
+			a.retryAfter(a.update(set))
 			if a.updates != nil {
 				values.Replace(a.updates, a.cfg.Command.usedValues(set))
 			}
 		case <-a.retry.Due:
-			err := a.updateFiles(set)
-			if set.Denied != nil { // retry only the cache's removal: a later write would extend its expiry
-				err = errors.Join(err, a.updateCache(set))
-			}
-			a.retryAfter(err)
+			a.retryAfter(a.updateFiles(set))
 		case err := <-a.reloads.result:
 			if err = a.finishReload(err); err != nil && starting && initial && ctx.Err() == nil {
 				return 0, err
@@ -319,13 +340,8 @@ func (a *Agent) fetchInitial(ctx context.Context) (*values.Set, time.Time, error
 			a.logFailure(a.updateCache(set))
 			return set, time.Time{}, nil
 		}
-		if values.IsDenial(err) { // remove what an earlier run has left on disk
-			denied := &values.Set{Denied: err}
-			err = errors.Join(err, a.updateCache(denied))
-			for _, f := range a.files {
-				_, failed := f.update(denied)
-				err = errors.Join(err, failed)
-			}
+		if values.IsDenial(err) {
+			return nil, time.Time{}, err
 		}
 		cached, until, cerr := a.loadCache(err)
 		if ctx.Err() != nil || !client.IsOutage(err) {
@@ -384,14 +400,38 @@ func (a *Agent) updateCache(set *values.Set) error {
 	return nil
 }
 
-// serve delivers each set of values to the socket, and then forwards it on the returned channel.
-// It does not use the disk, so a denial reaches the socket even while a file write hangs.
-func (a *Agent) serve(news <-chan *values.Set) <-chan *values.Set {
+// keepCache applies each set of values to the cache, until ctx is done and no set is waiting. It is
+// the cache's only writer after startup, so an older write never overtakes a removal.
+func (a *Agent) keepCache(ctx context.Context, sets <-chan *values.Set) {
+	retry := values.Backoff{First: a.retry.First}
+	var denied *values.Set
+	for ctx.Err() == nil || len(sets) > 0 {
+		set := denied
+		select {
+		case set = <-sets:
+			retry.Reset()
+		case <-retry.Due:
+		case <-ctx.Done():
+			continue
+		}
+		err := a.updateCache(set)
+		a.logFailure(err)
+		if err != nil && set.Denied != nil { // retry only a removal: a later write would extend the expiry
+			denied = set
+			retry.Failed()
+		}
+	}
+}
+
+// serve delivers each set of values to the socket, and then forwards it on toCache and on the
+// returned channel. It does not use the disk, so a write that hangs delays only its own receiver.
+func (a *Agent) serve(news <-chan *values.Set, toCache chan *values.Set) <-chan *values.Set {
 	served := make(chan *values.Set, 1)
 	go func() {
 		defer close(served)
 		for set := range news {
 			a.updateSocket(set, time.Time{})
+			values.Replace(toCache, set)
 			values.Replace(served, set)
 		}
 	}()
@@ -510,6 +550,13 @@ func (a *Agent) runCommand(ctx context.Context, first *values.Set) result {
 	values.WarnOfProxies(os.Getenv, first, warn, a.cfg.listeners()...)
 	supervisor := child.NewSupervisor(child.Streams{In: os.Stdin, Out: os.Stdout, Err: os.Stderr})
 	defer supervisor.Close()
+	for _, f := range a.cfg.Files { // a file's reload may signal the command
+		if r := f.Reload; r != nil && r.PIDFile != "" {
+			supervisor.Sends = append(supervisor.Sends, r.signal)
+		} else if r != nil {
+			supervisor.Sends = append(supervisor.Sends, syscall.SIGHUP, syscall.SIGINT)
+		}
+	}
 	status, err := supervise.Run(ctx, supervise.Config{
 		Job:        &job{path: path, argv: cfg.Argv, needs: cfg.Variables, environ: a.environ, listeners: a.cfg.listeners()},
 		Supervisor: supervisor, First: first, Updates: a.updates,

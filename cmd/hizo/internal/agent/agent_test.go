@@ -622,9 +622,73 @@ func TestNotAllowedIsNotCached(t *testing.T) {
 	await(t, "the cache", func() bool { _, err := os.Stat(file); return err == nil })
 	src.put(set(2, "two", "a"))
 	await(t, "the file", holds(filepath.Join(dir, "pw"), "two"))
-	if _, err := os.Stat(file); !errors.Is(err, os.ErrNotExist) {
-		t.Errorf("it is still there: %v", err)
+	await(t, "the removal", isMissing(file))
+}
+
+func isMissing(path string) func() bool {
+	return func() bool { _, err := os.Stat(path); return errors.Is(err, os.ErrNotExist) }
+}
+
+// While a write of the cache hangs, the files are updated and removed. That write must not bring
+// the cache back, even if the agent is stopped meanwhile.
+func TestFilesDoNotWaitForTheCache(t *testing.T) {
+	dir, src := cacheDirs(t), newSource(offline(set(1, "one", "a")), nil)
+	a, err := New(Options{Config: configure(t, dir, cached), Source: src, Log: slog.New(slog.DiscardHandler)})
+	if err != nil {
+		t.Fatal(err)
 	}
+	ctx, stop := context.WithCancel(t.Context())
+	writes, hanging, ended := 0, make(chan struct{}), make(chan error, 1)
+	a.cache.now = func() time.Time {
+		if writes++; writes == 2 {
+			close(hanging)
+			<-ctx.Done()
+		}
+		return time.Now()
+	}
+	go func() { _, err := a.Run(ctx); ended <- err }()
+	defer stop()
+	pw := filepath.Join(dir, "pw")
+	await(t, "the file", holds(pw, "one"))
+	src.put(offline(set(2, "two", "a")))
+	<-hanging
+	src.hears(t, "map[ml/db:2]")
+	src.mu.Lock()
+	src.set, src.err = nil, errDenied
+	src.mu.Unlock()
+	src.changed <- struct{}{}
+	await(t, "the removal", isMissing(pw))
+	stop()
+	if err := <-ended; err != nil || !isMissing(filepath.Join(dir, "state", "cache"))() {
+		t.Errorf("the cache is still there, or the agent has failed: %v", err)
+	}
+}
+
+// revoked is a source whose access is revoked between the agent's first fetch and its second.
+type revoked struct{ *source }
+
+func (s revoked) Outdated() bool {
+	s.set, s.err = nil, errDenied
+	return true
+}
+
+func TestDenialOfTheSecondFetchIsServed(t *testing.T) {
+	dir := t.TempDir()
+	cfg := configure(t, dir, variables+fmt.Sprintf("socket: {path: s, allow: [{user: '%d', variables: ['*']}]}", os.Getuid()))
+	r := run(t, cfg, revoked{newSource(set(1, "one", "a"), nil)})
+	await(t, "the denial", func() bool {
+		if len(r.code) > 0 {
+			t.Fatalf("the agent has exited: %v", r.err)
+		}
+		conn, err := net.Dial("unix", filepath.Join(dir, "s"))
+		if err != nil {
+			return false
+		}
+		defer conn.Close()
+		fmt.Fprint(conn, "GET /v1/values HTTP/1.0\r\n\r\n")
+		response, _ := io.ReadAll(conn)
+		return strings.HasPrefix(string(response), "HTTP/1.0 403")
+	})
 }
 
 func ask(t *testing.T, path, url string) (int, valueResponse) {

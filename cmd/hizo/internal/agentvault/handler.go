@@ -167,11 +167,16 @@ func (v *Handler) respond(r *http.Request, req wire.Request) (*wire.Response, er
 	return v.kv(r.Context(), req)
 }
 
+const loginInvalid = "the login of hizo agent is no longer valid: "
+
 // vaultError maps a cluster error to an HTTP status. The error must come from a read, so that
 // clients can safely retry.
 func vaultError(err error) error {
 	e, ok := errors.AsType[*client.Error](err)
 	if !ok {
+		if client.IsDenial(err) {
+			return wire.Denied(loginInvalid + err.Error())
+		}
 		return err
 	}
 	switch e.Code {
@@ -180,11 +185,14 @@ func vaultError(err error) error {
 	case codes.PermissionDenied:
 		return wire.Denied(e.Message)
 	case codes.Unauthenticated:
-		return wire.Denied("the login of hizo agent is no longer valid: " + e.Message)
+		return wire.Denied(loginInvalid + e.Message)
 	case codes.InvalidArgument:
 		return wire.Invalid("%s", e.Message)
 	case codes.ResourceExhausted:
 		return wire.Errorf(http.StatusTooManyRequests, "%s", e.Message)
+	}
+	if client.IsDenial(e) {
+		return wire.Denied(e.Message)
 	}
 	return wire.Errorf(http.StatusServiceUnavailable, "%s", e.Message)
 }

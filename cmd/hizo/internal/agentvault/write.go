@@ -38,6 +38,8 @@ func (c statusConn) Invoke(ctx context.Context, method string, args, reply any, 
 		if s, failed := e.GRPCStatus().WithDetails(&errdetails.ErrorInfo{Reason: e.Reason, Metadata: e.Metadata}); failed == nil {
 			return s.Err()
 		}
+	} else if client.IsDenial(err) {
+		return vaultError(err)
 	}
 	return err
 }

@@ -88,7 +88,10 @@ func Run(ctx context.Context, cfg Config) (child.Status, error) {
 	if cfg.Stop == 0 {
 		cfg.Stop = syscall.SIGTERM
 	}
-	cfg.Supervisor.Sends = []os.Signal{cfg.Stop, cfg.OnChange.Signal}
+	cfg.Supervisor.Sends = append(cfg.Supervisor.Sends, cfg.Stop, cfg.OnChange.Signal)
+	if cfg.OnChange.Kind == Exec { // the reload command may send any signal
+		cfg.Supervisor.Sends = append(cfg.Supervisor.Sends, syscall.SIGHUP, syscall.SIGINT)
+	}
 	s := &supervision{Config: cfg}
 	s.First = nil // keep no copy of the values
 	if err := s.start(cfg.First); err != nil {

@@ -238,8 +238,8 @@ func (f *follower) run(ctx context.Context, due bool) {
 			} else if wasDenied {
 				pause = retryFirst
 			}
-		} else if client.IsReason(err, hizov1.ReasonOverloaded) || client.IsReason(err, hizov1.ReasonRateLimited) {
-			_ = f.fetch(ctx, nil) // the node has no room for a watch, so poll after each backoff
+		} else if needsPolling(err) {
+			_ = f.fetch(ctx, nil) // poll after each backoff
 		}
 		if errors.Is(err, ErrClosed) || ctx.Err() != nil {
 			return

@@ -244,14 +244,16 @@ func TestAcknowledger(t *testing.T) {
 }
 
 func TestFollowPollsWhileWatchesAreRejected(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		denial := &client.Error{Reason: hizov1.ReasonPermissionDenied}
-		src := &source{changed: make(chan error), respond: func(int) (*values.Set, error) { return nil, denial }}
-		news := values.Follow(t.Context(), src, false, func(string, ...any) {})
-		src.changed <- &client.Error{Reason: hizov1.ReasonOverloaded}
-		synctest.Wait()
-		if len(news) == 0 || (<-news).Denied == nil {
-			t.Error("the denial has not arrived")
-		}
-	})
+	for _, reason := range []string{hizov1.ReasonOverloaded, hizov1.ReasonRateLimited, hizov1.ReasonBehind} {
+		synctest.Test(t, func(t *testing.T) {
+			denial := &client.Error{Reason: hizov1.ReasonPermissionDenied}
+			src := &source{changed: make(chan error), respond: func(int) (*values.Set, error) { return nil, denial }}
+			news := values.Follow(t.Context(), src, false, func(string, ...any) {})
+			src.changed <- &client.Error{Reason: reason}
+			synctest.Wait()
+			if len(news) == 0 || (<-news).Denied == nil {
+				t.Errorf("%s: the denial has not arrived", reason)
+			}
+		})
+	}
 }

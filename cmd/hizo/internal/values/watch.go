@@ -120,10 +120,18 @@ func (c *Cluster) open(secrets []string) *stream {
 	return s
 }
 
-// read forwards the changes of one watch. If the watch fails, or cannot be reopened because the
-// disks are full, it forwards the error.
+// needsPolling reports whether err means that no node accepts a watch, although a fetch may work.
+func needsPolling(err error) bool {
+	return client.IsReason(err, hizov1.ReasonOverloaded) || client.IsReason(err, hizov1.ReasonRateLimited) ||
+		client.IsReason(err, hizov1.ReasonBehind)
+}
+
+// read forwards the changes of one watch. If the watch fails, or the nodes reject an attempt to
+// reopen it, it forwards the error.
 func (s *stream) read(ctx context.Context, cluster *client.Client, cfg client.WatchConfig) {
+	broken := false // whether the stream has ended, and no other has begun since
 	forward := func(change client.Change, err error) bool {
+		broken = err != nil
 		select {
 		case s.changes <- watchEvent{change, cfg.Pipeline, cfg.Secrets, err}:
 			return true
@@ -132,9 +140,11 @@ func (s *stream) read(ctx context.Context, cluster *client.Client, cfg client.Wa
 		}
 	}
 	cfg.Retry = func(err error) {
-		if client.IsReason(err, hizov1.ReasonDiskFull) {
+		// The end of a stream alone needs no polling, because another node may resume the watch.
+		if client.IsReason(err, hizov1.ReasonDiskFull) || broken && needsPolling(err) {
 			forward(client.Change{}, err)
 		}
+		broken = true
 	}
 	cluster.Watch(ctx, cfg)(forward)
 }

@@ -216,6 +216,57 @@ func TestDestroyedWhileNoWatchOpens(t *testing.T) {
 	}
 }
 
+// If a watch breaks and the nodes reject every attempt to reopen it, Await must report that, so
+// that Follow starts polling.
+func TestWatchThatCannotBeReopened(t *testing.T) {
+	c := apitest.StartAny(t, apitest.Options{})
+	c.Vault("ml")
+	c.Put("ml", "db", "password", "first")
+	train := c.Workload("ml/train", `permit(principal, action == Hizo::Action::"inject", resource);`)
+	want, _ := values.ParseWant("PW", "hizo://ml/db#password")
+	for _, reason := range []string{hizov1.ReasonOverloaded, hizov1.ReasonRateLimited, hizov1.ReasonBehind} {
+		t.Run(reason, func(t *testing.T) {
+			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+			defer cancel()
+			var conns sync.Map
+			var rejects atomic.Bool
+			cl, err := client.New(client.Config{
+				Addrs: c.Addrs(), CA: c.CA,
+				Dial: func(ctx context.Context, addr string) (net.Conn, error) {
+					conn, err := new(net.Dialer).DialContext(ctx, "tcp", addr)
+					if err == nil {
+						conns.Store(conn, nil)
+					}
+					return conn, err
+				},
+				Token: func(context.Context) (string, error) {
+					if rejects.Load() { // fails the call like a rejection by every node
+						return "", &client.Error{Reason: reason}
+					}
+					return train.Token, nil
+				},
+			})
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer cl.Close()
+			want.Ref.Version = 1 // with a pinned version, Await returns at the start of each of the two watches
+			src := values.NewCluster(values.Job{Execution: "test", Wants: []values.Want{want}}, cl, t.Logf)
+			defer src.Close(ctx)
+			if _, err := src.Fetch(ctx); errors.Join(err, src.Await(ctx), src.Await(ctx)) != nil {
+				t.Fatal("the watches have not started", err)
+			}
+			rejects.Store(true)
+			for conn := range conns.Range {
+				_ = conn.(net.Conn).Close()
+			}
+			if err := src.Await(ctx); !client.IsReason(err, reason) {
+				t.Errorf("got %v", err)
+			}
+		})
+	}
+}
+
 // While one source has an outage, a fetch still returns the changes and revocations of the others.
 func TestFailedFetchDoesNotHideARevocation(t *testing.T) {
 	c, ctx := apitest.StartAny(t, apitest.Options{}), t.Context()

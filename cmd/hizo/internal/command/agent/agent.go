@@ -74,7 +74,7 @@ func (c *Cmd) Run(s *cli.Session) error {
 	c.RetriesLogin = true
 	source, err := c.NewSource(s, job, true)
 	if err != nil {
-		return err
+		return agent.FailStartup(ctx, cfg, log, err)
 	}
 	cl := source.Client()
 	defer launch.CloseSource(s, source)
