@@ -490,6 +490,7 @@ func TestStartsFromTheCacheWithoutALease(t *testing.T) {
 			t.Fatal(err)
 		}
 		a.listeners.Source = newSource(nil, errAway)
+		a.used = make(chan map[string]uint32, 1) // a channel from outside would stop the virtual clock
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
 		if _, err := a.Run(ctx); err != nil {

@@ -181,7 +181,10 @@ func serve(server *http.Server, l *limitListener, log *slog.Logger) {
 }
 
 // close closes the socket and removes it.
-func (s *socket) close() { _ = s.server.Close() }
+func (s *socket) close() {
+	_ = s.server.Close()
+	_ = s.listener.Close() // the server does not know it yet if Serve has not begun
+}
 
 // update replaces the values that the socket serves.
 func (s *socket) update(set *values.Set, until time.Time) {
