@@ -675,7 +675,8 @@ func (s revoked) Outdated() bool {
 
 func TestDenialOfTheSecondFetchIsServed(t *testing.T) {
 	dir := t.TempDir()
-	cfg := configure(t, dir, variables+fmt.Sprintf("socket: {path: s, allow: [{user: '%d', variables: ['*']}]}", os.Getuid()))
+	cfg := configure(t, dir, variables+fmt.Sprintf(`
+socket: {path: s, allow: [{user: '%d', variables: ['*']}]}`, os.Getuid()))
 	r := run(t, cfg, revoked{newSource(set(1, "one", "a"), nil)})
 	await(t, "the denial", func() bool {
 		if len(r.code) > 0 {
