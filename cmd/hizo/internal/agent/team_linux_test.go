@@ -86,8 +86,8 @@ func TestEveryRouteHasAScope(t *testing.T) {
 	check(socketRoutes, inSource(t, ".", `"([A-Z]+ /[^"]*)"`))
 	check(vaultRoutes, inSource(t, "../agentvault", `(?:== |Path: )"((?:sys|auth)/[^"]+)"`), kv.Routes(),
 		wire.StatusPaths, []string{wire.MountsPath})
-	if n := len(inSource(t, ".", `=\s+(newServer)\(`)); n != 3 {
-		t.Errorf("the agent has %d HTTP servers, and there are tables for 3", n)
+	if n := len(inSource(t, ".", `=\s+(newServer)\(`)); n != 4 {
+		t.Errorf("the agent has %d HTTP servers, want 3 with tables and that of serveDenial, which has no routes", n)
 	}
 }
 
