@@ -12,8 +12,18 @@ import (
 	"github.com/hizo/hizo/cmd/internal/pagetest"
 )
 
-// docs/internals/testing.md describes the tests in this file, and the annotations in documentation
-// pages that control them.
+// docs/internals/testing.md describes the tests in this file. These marks in a page control them:
+//
+//	a `console` block                          Output is compared too; -update rewrites it.
+//	`job` after the language                   The block runs without the engineer's login.
+//	`fails` after the language                 The block must fail.
+//	<!-- file: NAME -->                        The next block is written to this file.
+//	<!-- run: COMMAND -->                      A hidden step, which can use testdata/examples.sh.
+//	<!-- skip: REASON -->                      The next block is not run. Use this sparingly.
+//	<!-- needs: three nodes -->                The page gets a three-node cluster.
+//	<!-- needs: postgresql -->                 The page gets a server, with psql as its superuser.
+//	<!-- needs: make e2e SUITE=guides -->      Only that suite runs the page.
+//	<!-- tested by: make e2e SUITE=NAME -->    Another harness runs the whole page.
 
 const repository = "../.."
 

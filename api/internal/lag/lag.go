@@ -54,7 +54,7 @@ func (l *Tracker) Run(ctx context.Context, node Node) {
 }
 
 func (l *Tracker) poll(ctx context.Context, node Node) {
-	ctx, cancel := context.WithTimeout(ctx, pollInterval)
+	ctx, cancel := context.WithTimeout(ctx, MaxLate) // a slow leader is not a silent one
 	defer cancel()
 	begin := l.now()
 	index, err := node.LeaderPosition(ctx)
