@@ -21,9 +21,9 @@ type affinity struct {
 	seed uint64
 	mu   sync.Mutex
 	at   string
-	// full is set when a node rejects the call for lack of room. Such a node still reports that it
-	// is ready, so the next stream does not return to it. Only the caller's goroutine uses full.
-	full bool
+	// rejected is set when a node is full or lags. Such a node still reports that it is ready, so the
+	// next stream waits much longer before it returns. Only the caller's goroutine uses this field.
+	rejected bool
 }
 
 type affinityKey struct{}
@@ -60,9 +60,9 @@ var errPreferredNodeReady = errors.New("a node that this watch prefers is ready 
 // awaitPreferredNode polls the nodes that the watch ranks above its current node, and calls `leave`
 // when one of them is ready. The interval has random jitter, so that watches do not all return to a
 // restarted node at once.
-func (c *Client) awaitPreferredNode(ctx context.Context, p *affinity, leave context.CancelCauseFunc) {
+func (c *Client) awaitPreferredNode(ctx context.Context, p *affinity, every time.Duration, leave func(error)) {
 	for {
-		timer := time.NewTimer(c.cfg.ReturnEvery/2 + rand.N(c.cfg.ReturnEvery))
+		timer := time.NewTimer(every/2 + rand.N(every))
 		select {
 		case <-timer.C:
 		case <-ctx.Done():

@@ -380,13 +380,17 @@ func (k *call) handleFailure(ctx context.Context, sent bool, err error) error {
 		}
 		return e
 	case tryOtherNode:
+		if k.affinity != nil && e.Reason == hizov1.ReasonBehind {
+			k.affinity.rejected = true
+		}
 		k.notLeader, k.redirected[addr] = e, true
 		k.c.forgetLeader(addr)
 		k.followLeaderHint(e.Metadata[hizov1.InfoLeaderAddr])
 	case retryLater:
 		wait := e.retryAfter()
-		if other := k.choose(); k.affinity != nil && other != "" && !k.c.suspended(other) {
-			k.wait, k.affinity.full = max(k.wait, min(wait, k.c.cfg.BackoffMax)), true
+		full := e.Reason == hizov1.ReasonOverloaded || e.Reason == hizov1.ReasonRateLimited
+		if other := k.choose(); full && k.affinity != nil && other != "" && !k.c.suspended(other) {
+			k.wait, k.affinity.rejected = max(k.wait, min(wait, k.c.cfg.BackoffMax)), true
 			break // any node can serve this call, and the next one may have room
 		}
 		_, queued := k.rateLimitWait(e)

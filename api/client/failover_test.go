@@ -369,7 +369,7 @@ func TestWatchLeavesAFullOrLaggingNode(t *testing.T) {
 			var preferred atomic.Pointer[node]
 			for _, n := range nodes {
 				n.watch = func(int) error { return nil }
-				n.health = func(string) bool { return tt.reason != hizov1.ReasonBehind }
+				n.health = func(string) bool { return !tt.accepts }
 				n.endWatch = func() error {
 					if preferred.CompareAndSwap(nil, n); preferred.Load() != n {
 						return nil

@@ -211,10 +211,11 @@ func (w *watcher) stream(ctx context.Context) (received bool, err error) {
 		if !received {
 			stopTimer()
 			received, w.begun, w.denial, w.token = true, true, nil, token
-			if !w.affinity.full {
-				monitor.Go(func() { w.c.awaitPreferredNode(ctx, w.affinity, leave) })
+			every := w.c.cfg.ReturnEvery
+			if w.affinity.rejected {
+				every, w.affinity.rejected = 30*every, false
 			}
-			w.affinity.full = false
+			monitor.Go(func() { w.c.awaitPreferredNode(ctx, w.affinity, every, leave) })
 		}
 		for _, change := range changes(m, w.req.GetCursor()) {
 			if !w.yield(change, nil) {

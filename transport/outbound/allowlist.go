@@ -22,7 +22,7 @@ import (
 //	audience:NAME          an audience of ID tokens
 type Allowlist struct {
 	Unrestricted bool     // allows everything
-	Vault        string   // for error messages
+	Vault        string   // for error messages and the limit on concurrent requests
 	Entries      []string // results of ParseEntry
 }
 

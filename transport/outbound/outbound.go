@@ -113,7 +113,11 @@ func New(c Config) *Transport {
 // and sends nothing. Reading more than Config.MaxBody bytes of the body fails with ErrTooLarge.
 func (t *Transport) RoundTrip(r *http.Request) (*http.Response, error) {
 	ctx, cancel := context.WithCancelCause(withRoute(r.Context(), r))
-	slot, ok := t.slots.Take(limit.Client{{Name: strings.ToLower(r.URL.Host)}}, 1, func() { cancel(ErrBusy) })
+	who := limit.Client{{Name: strings.ToLower(r.URL.Host)}}
+	if list := AllowlistOf(ctx); !list.Unrestricted { // all servers of a delegated vault count as one
+		who = limit.Client{{Name: "vault/" + list.Vault}, who[0]}
+	}
+	slot, ok := t.slots.Take(who, 1, func() { cancel(ErrBusy) })
 	if !ok {
 		cancel(nil)
 		if r.Body != nil {

@@ -112,3 +112,25 @@ func TestHangingDestinationsStarveNoOther(t *testing.T) {
 		t.Errorf("the request that lost its slot: %v", err)
 	}
 }
+
+// A delegated vault cannot take all slots by spreading its requests over many hosts or ports.
+func TestServersOfAVaultShareOneLimit(t *testing.T) {
+	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		w.(http.Flusher).Flush()
+		<-r.Context().Done()
+	}))
+	defer s.Close()
+	transport := New(Config{Dial: func(context.Context, Route, string) (net.Conn, error) {
+		return net.Dial("tcp", s.Listener.Addr().String())
+	}})
+	ctx, admitted := WithAllowlist(t.Context(), Allowlist{Vault: "a"}), 0
+	for port := range maxRequests {
+		if response, err := get(ctx, transport, fmt.Sprint("http://hanging:", port+1)); err == nil {
+			defer response.Body.Close()
+			admitted++
+		}
+	}
+	if admitted != maxRequestsEach {
+		t.Errorf("%d requests were admitted, want %d", admitted, maxRequestsEach)
+	}
+}

@@ -212,6 +212,8 @@ type Rejection struct {
 	// ProviderText is the error that a single sign-on provider has reported, as one short line of
 	// printable characters. It is untrusted: show it to the user, but do not log or audit it.
 	ProviderText string
+	// ViaBrowser means that the error came in a redirect, so the client may have made it up.
+	ViaBrowser bool
 }
 
 // Describe returns the reason and the provider's text, for the user.

@@ -165,7 +165,9 @@ func (l *Logins) FinishBrowser(ctx context.Context, c *Cluster, sealed string, b
 	case back.Error != "" || back.Code == "" || len(back.Code) > maxCode:
 		// It is safe to show the error text, because the OAuth state parameter has been checked.
 		// Another site does not know the state, so it cannot inject its own text.
-		return nil, issuer.OAuthError(back.Error, back.ErrorDescription)
+		r := issuer.OAuthError(back.Error, back.ErrorDescription)
+		r.ViaBrowser = true
+		return nil, r
 	}
 	switch u, wait := l.acquirePoll(c, t); {
 	case wait == never:

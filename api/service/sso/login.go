@@ -236,7 +236,7 @@ func (c *ssoCall) fail(ctx context.Context, err error) error {
 			Account: name.Principal{Kind: name.KindUser}, Method: c.method, DenialReason: string(r.Why),
 			DenialError: errSSO(r),
 			// Retries during an outage use up the rate limit on requests to the provider (sso.Busy).
-			Outage: r.Why == issuer.NoKeys || r.Why == issuer.Unavailable || r.Why == sso.Busy,
+			Outage: r.Why == issuer.NoKeys || r.Why == issuer.Unavailable && !r.ViaBrowser || r.Why == sso.Busy,
 			Verify: func(context.Context, *gate.Attempt) (bool, error) { return false, nil },
 		})
 	}

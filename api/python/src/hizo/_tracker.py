@@ -55,6 +55,7 @@ class Tracker:
         self._calling = threading.Lock()  # held while callbacks run
         self._fetching = threading.Lock()  # keeps responses in order
         self._refreshed = float("-inf")  # when the last successful refresh began
+        self._polled = float("-inf")  # when _poll last tried to fetch
 
         # Holds and reports are mutually exclusive, so that no version is held after it was reported as unused. Removing
         # from the dictionaries needs no lock.
@@ -167,7 +168,8 @@ class Tracker:
 
     def _poll(self, error: Exception) -> None:
         """Fetches at most once per heartbeat while the nodes reject watches, because a fetch may still work."""
-        if isinstance(error, Error) and error.reason in _NO_WATCH and time.monotonic() - self._refreshed >= _HEARTBEAT:
+        if isinstance(error, Error) and error.reason in _NO_WATCH and time.monotonic() - self._polled >= _HEARTBEAT:
+            self._polled = time.monotonic()
             with contextlib.suppress(Exception):  # _fetch drops the value after a denial
                 self.refresh()
 
