@@ -32,6 +32,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strconv"
+	"sync"
 	"syscall"
 	"testing"
 	"time"
@@ -157,16 +158,26 @@ func (a account) run(path string, args ...string) error {
 	return nil
 }
 
-// FreePort returns a free port. Another process may take the port before the server binds it, so
-// callers must be ready to retry. The port is below Linux's ephemeral range, so that no outgoing
-// connection takes it while the server restarts.
+// claims holds the UDP sockets of FreePort, which the garbage collector would otherwise close.
+var claims sync.Map
+
+// FreePort returns a free TCP port. The port is below Linux's ephemeral range, so that no outgoing
+// connection takes it while the server restarts. FreePort binds the same UDP port until the process
+// exits, so that no other test, and no `hizod dev`, chooses the port while the server is stopped.
 func FreePort() (port int, err error) {
 	for range 100 {
 		port = 10_000 + mathrand.N(22_000)
+		address := net.JoinHostPort(Host, strconv.Itoa(port))
+		var claim net.PacketConn
+		if claim, err = net.ListenPacket("udp4", address); err != nil {
+			continue
+		}
 		var l net.Listener
-		if l, err = net.Listen("tcp4", net.JoinHostPort(Host, strconv.Itoa(port))); err == nil {
+		if l, err = net.Listen("tcp4", address); err == nil {
+			claims.Store(port, claim)
 			return port, l.Close()
 		}
+		claim.Close()
 	}
 	return 0, err
 }
