@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"net/netip"
 	"reflect"
 	"strings"
 	"testing"
@@ -140,4 +141,16 @@ func FuzzReply(f *testing.F) {
 	f.Fuzz(func(_ *testing.T, text string) {
 		_, _ = (&replyReader{in: bufio.NewReader(strings.NewReader(text)), left: 1000, reserve: unlimited}).read(0)
 	})
+}
+
+// A team's server can name any host. The error must not show whether that host exists, or its IP.
+func TestDiscoveryRevealsNothingAboutOtherHosts(t *testing.T) {
+	ctx := outbound.WithAllowlist(t.Context(), outbound.Allowlist{Vault: "a", Entries: []string{"192.0.2.1:6379"}})
+	options := serverOptions{networks: []netip.Prefix{netip.MustParsePrefix("0.0.0.0/0")}}
+	for _, host := range []string{"localhost", "missing.invalid"} {
+		_, err := options.resolveTrusted(ctx, target.Step{}, target.Address{Host: host, Port: 1})
+		if !target.IsBlocked(err) || !strings.Contains(err.Error(), "lacks "+host+":1") {
+			t.Errorf("%s: %v", host, err)
+		}
+	}
 }

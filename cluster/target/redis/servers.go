@@ -219,6 +219,10 @@ func (r serverOptions) ignores(a target.Address) bool {
 // announce any address. If the check relied on DNS, the result holds the resolved IP address.
 // Resolving the name again could yield a different, untrusted address.
 func (r serverOptions) resolveTrusted(ctx context.Context, s target.Step, a target.Address) (target.Address, error) {
+	// Check the allowlist first, so that a team cannot use the errors below to query the leader's DNS.
+	if err := outbound.AllowlistOf(ctx).Check(ctx, a.String()); err != nil {
+		return a, s.NetworkError(ctx, a, &net.OpError{Op: "dial", Net: "tcp", Err: err})
+	}
 	ips, err := outbound.Lookup(ctx, a.Host)
 	if err != nil {
 		return a, s.Transient(ctx.Err(), "the name of %s has no IP address", a)
