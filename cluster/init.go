@@ -54,7 +54,9 @@ var errInitBadRequest = errors.New("init: bad request")
 // before the first record is committed, Init can be called again. The key holder shares from the
 // first call are then invalid.
 func (n *Node) Init(ctx context.Context, req InitRequest) (InitResult, error) {
-	n.membership.JoinMu.Lock()
+	if err := n.membership.JoinMu.LockContext(ctx); err != nil {
+		return InitResult{}, err
+	}
 	defer n.membership.JoinMu.Unlock()
 	if n.Initialized() || n.membership.WasAdmitted() {
 		return InitResult{}, ErrAlreadyInitialized

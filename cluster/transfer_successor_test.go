@@ -1,6 +1,7 @@
 package cluster_test
 
 import (
+	"context"
 	"crypto"
 	"errors"
 	"io"
@@ -85,7 +86,15 @@ func TestTransferWaitsForASlowSealExceptAtShutdown(t *testing.T) {
 		if !errors.Is(err, cluster.ErrLeadershipTransfer) {
 			t.Fatalf("a shutdown has waited for a slow seal: %v", err)
 		}
-		if err := leader.TransferFor(t.Context(), members.ReasonDiskLow); err != nil {
+		first := make(chan error)
+		go func() { first <- leader.TransferFor(t.Context(), members.ReasonDiskLow) }()
+		time.Sleep(time.Second)
+		ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
+		defer cancel()
+		if err := leader.TransferFor(ctx, members.ReasonShutdown); !errors.Is(err, context.DeadlineExceeded) {
+			t.Errorf("a shutdown has waited for another transfer beyond its deadline: %v", err)
+		}
+		if err := <-first; err != nil {
 			t.Error(err)
 		}
 	})

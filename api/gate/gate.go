@@ -16,7 +16,6 @@ import (
 	"log/slog"
 	"slices"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -601,7 +600,7 @@ func (g *Gate) confirmDecision(ctx context.Context, a *Attempt) (err error) {
 // leaderPosition fetches the leader's applied Raft index. Concurrent callers share the result, so
 // that at most one request to the leader is in flight.
 type leaderPosition struct {
-	mu    sync.Mutex
+	mu    limit.Mutex
 	asked time.Time // when the last request began
 	index uint64
 	err   error

@@ -13,7 +13,6 @@ import (
 	"log/slog"
 	"slices"
 	"strings"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -23,6 +22,7 @@ import (
 	"github.com/hizo/hizo/cluster/peerpb"
 	"github.com/hizo/hizo/crypto/identity"
 	"github.com/hizo/hizo/fsm"
+	"github.com/hizo/hizo/transport/limit"
 )
 
 // OriginOf returns the name of a cluster's audit log, as it appears in checkpoints. A restore from
@@ -54,7 +54,7 @@ type Manager struct {
 	// head is the last checkpoint that this node signed. It is stored in its own file, so that an
 	// attacker who rolls back the replicated state cannot make this node sign a conflicting
 	// history. The file is written before the checkpoint is signed.
-	mu      sync.Mutex // serializes signing; guards the fields below
+	mu      limit.Mutex // serializes signing; guards the fields below
 	head    replica.SealedFile[head]
 	checked uint64 // audit log size up to which checkHeadRollback has already checked the checkpoints
 }
@@ -99,7 +99,9 @@ func (cm *Manager) Sign(ctx context.Context, cp fsm.Checkpoint) ([]byte, error) 
 		return nil, fmt.Errorf("%w: this node's audit log has another hash at record %d", replica.ErrCheckpoint,
 			cp.Size)
 	}
-	cm.mu.Lock()
+	if err := cm.mu.LockContext(ctx); err != nil {
+		return nil, err
+	}
 	defer cm.mu.Unlock()
 	last, signed, err := cm.head.Load(ctx)
 	if err != nil {

@@ -7,10 +7,10 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"sync"
 
 	"github.com/hizo/hizo/cluster/internal/replica"
 	"github.com/hizo/hizo/fsm"
+	"github.com/hizo/hizo/transport/limit"
 )
 
 // knownMembers lists the members to which this node may send its share of the root key while it is
@@ -21,7 +21,7 @@ import (
 // each share. A sealed node uses the leader's list only to decide who may receive that share. This
 // is safe because the leader generated the set and already knows every share in it.
 type knownMembers struct {
-	mu   sync.Mutex // guards file
+	mu   limit.Mutex // guards file
 	file replica.SealedFile[knownFile]
 }
 
@@ -49,7 +49,9 @@ var errUnverifiedMember = fmt.Errorf("this node is sealed, and did not verify th
 // checkAllowed returns nil if this sealed node may send its Shamir share to member m, and an error
 // otherwise. The `deal` argument identifies the set of shares.
 func (k *knownMembers) checkAllowed(ctx context.Context, cluster [16]byte, deal uint64, m fsm.Member) error {
-	k.mu.Lock()
+	if err := k.mu.LockContext(ctx); err != nil {
+		return err
+	}
 	defer k.mu.Unlock()
 	file, _, err := k.file.Load(ctx)
 	if err != nil {
@@ -68,7 +70,9 @@ func (k *knownMembers) checkAllowed(ctx context.Context, cluster [16]byte, deal 
 // storeDealerList saves the member list that the leader sent with a share of the given deal (set of
 // Shamir shares). It also drops the lists of deals that are no longer in use.
 func (k *knownMembers) storeDealerList(ctx context.Context, cl fsm.Cluster, deal uint64, list []knownMember) error {
-	k.mu.Lock()
+	if err := k.mu.LockContext(ctx); err != nil {
+		return err
+	}
 	defer k.mu.Unlock()
 	file, _, err := k.file.Load(ctx)
 	if err != nil {
@@ -88,7 +92,9 @@ func (k *knownMembers) storeDealerList(ctx context.Context, cl fsm.Cluster, deal
 // node.
 func (km *Manager) saveVerifiedMembers(ctx context.Context) error {
 	k := km.known
-	k.mu.Lock()
+	if err := k.mu.LockContext(ctx); err != nil {
+		return err
+	}
 	defer k.mu.Unlock()
 	file, exists, err := k.file.Load(ctx)
 	if err != nil {

@@ -23,6 +23,7 @@ import (
 	"github.com/hizo/hizo/cluster/internal/replica"
 	"github.com/hizo/hizo/crypto/seal"
 	"github.com/hizo/hizo/fsm"
+	"github.com/hizo/hizo/transport/limit"
 )
 
 const servingName = "serving-keys"
@@ -40,7 +41,7 @@ type ServingKeys struct {
 	seal seal.Seal
 	path string
 
-	writing sync.Mutex // serializes writes to the file
+	writing limit.Mutex // serializes writes to the file
 
 	mu         sync.Mutex      // guards the fields below; never held during HSM calls
 	keys       []crypto.Signer // one or two serving keys, newest first
@@ -112,7 +113,9 @@ func publicOf(key crypto.Signer) []byte {
 
 // save ensures that the newest key is on disk. If renew is set, it generates a new key first.
 func (s *ServingKeys) save(ctx context.Context, renew bool) error {
-	s.writing.Lock()
+	if err := s.writing.LockContext(ctx); err != nil {
+		return err
+	}
 	defer s.writing.Unlock()
 	have, saved := s.newest()
 	keys := []crypto.Signer{have}

@@ -12,12 +12,12 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/hizo/hizo/crypto/durable"
 	"github.com/hizo/hizo/crypto/seal"
 	"github.com/hizo/hizo/crypto/shares"
+	"github.com/hizo/hizo/transport/limit"
 )
 
 // ShareFiles stores this node's share of each deal (set of Shamir shares) that is still needed:
@@ -31,9 +31,9 @@ type ShareFiles struct {
 	dir  string
 	seal seal.Seal
 	node string
-	mu   sync.Mutex // serializes changes to the share files
+	mu   limit.Mutex // serializes changes to the share files
 
-	probeMu sync.Mutex            // guards probes
+	probeMu limit.Mutex           // guards probes
 	probes  map[uint64]shareProbe // cached results of canOpen
 	// swept is the number of the share set that was current when `sweep` last ran. Only
 	// RetireShares uses this field.
@@ -74,7 +74,9 @@ func openShareFiles(dir string, s seal.Seal, node string) (*ShareFiles, error) {
 // file. It keeps a key if its deal (set of Shamir shares) has a share file or is listed in the keep
 // argument.
 func (f *ShareFiles) sweep(ctx context.Context, keep []shares.DealID) (destroyed []seal.Handle, err error) {
-	f.mu.Lock()
+	if err := f.mu.LockContext(ctx); err != nil {
+		return nil, err
+	}
 	defer f.mu.Unlock()
 	used := make(map[seal.Handle]bool)
 	for _, deal := range keep {
@@ -116,7 +118,9 @@ func (f *ShareFiles) canOpen(ctx context.Context, number uint64, deal shares.Dea
 	if err != nil {
 		return !errors.Is(err, fs.ErrNotExist)
 	}
-	f.probeMu.Lock()
+	if f.probeMu.LockContext(ctx) != nil {
+		return true
+	}
 	defer f.probeMu.Unlock()
 	known, ok := f.probes[number]
 	if ok && known.modified.Equal(info.ModTime()) && time.Since(known.at) < probeTTL {
@@ -174,7 +178,9 @@ func (f *ShareFiles) read(number uint64) (deal shares.DealID, wrapped []byte, er
 func (f *ShareFiles) Put(
 	ctx context.Context, number uint64, deal shares.Deal, share shares.Share,
 ) (shares.Share, error) {
-	f.mu.Lock()
+	if err := f.mu.LockContext(ctx); err != nil {
+		return shares.Share{}, err
+	}
 	defer f.mu.Unlock()
 	plain, err := share.MarshalBinary()
 	if err != nil {
@@ -233,7 +239,9 @@ func (f *ShareFiles) get(ctx context.Context, number uint64, deal shares.Deal) (
 
 // destroy makes a share permanently unreadable.
 func (f *ShareFiles) destroy(ctx context.Context, number uint64) error {
-	f.mu.Lock()
+	if err := f.mu.LockContext(ctx); err != nil {
+		return err
+	}
 	defer f.mu.Unlock()
 	deal, _, err := f.read(number)
 	switch {

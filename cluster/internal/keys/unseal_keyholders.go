@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -12,6 +11,7 @@ import (
 	"github.com/hizo/hizo/crypto/keyring"
 	"github.com/hizo/hizo/crypto/shares"
 	"github.com/hizo/hizo/fsm"
+	"github.com/hizo/hizo/transport/limit"
 )
 
 // keyHolderShareTTL is how long an incomplete manual unseal keeps the entered shares in memory.
@@ -22,7 +22,7 @@ const keyHolderShareTTL = 15 * time.Minute
 type keyHolderShares struct {
 	count atomic.Int32 // len(have), for readers that must not wait for mu
 
-	mu    sync.Mutex // guards the fields below; stays locked while the final share unseals the node
+	mu    limit.Mutex // guards the fields below; stays locked while the final share unseals the node
 	deal  shares.DealID
 	have  []shares.Share
 	since time.Time

@@ -57,7 +57,9 @@ func (mm *Manager) loadSeeds() error {
 // cluster's state has arrived. After a failure or a crash, it can be called again with the same
 // token.
 func (mm *Manager) Join(ctx context.Context, text string) error {
-	mm.JoinMu.Lock()
+	if err := mm.JoinMu.LockContext(ctx); err != nil {
+		return err
+	}
 	defer mm.JoinMu.Unlock()
 	if mm.replica.Initialized() {
 		return replica.ErrAlreadyInitialized

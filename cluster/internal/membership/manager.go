@@ -10,6 +10,7 @@ import (
 	"github.com/hizo/hizo/cluster/internal/keys"
 	"github.com/hizo/hizo/cluster/internal/replica"
 	"github.com/hizo/hizo/fsm"
+	"github.com/hizo/hizo/transport/limit"
 )
 
 // Manager maintains the members of the cluster, their addresses, and the set of voters.
@@ -26,7 +27,7 @@ type Manager struct {
 	Health     *HealthTracker
 	Gossip     *Gossiper
 
-	JoinMu sync.Mutex // serializes Init and Join
+	JoinMu limit.Mutex // serializes Init and Join
 	seed   replica.SealedFile[seedFile]
 
 	// offeredKeys maps a member's identity key to the public TLS key (PKIX) for which the member

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"log/slog"
 	"slices"
-	"sync"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -16,6 +15,7 @@ import (
 	"github.com/hizo/hizo/cluster/internal/replica"
 	"github.com/hizo/hizo/cluster/peerpb"
 	"github.com/hizo/hizo/fsm"
+	"github.com/hizo/hizo/transport/limit"
 )
 
 // During a leadership transfer, requests are queued instead of rejected, so clients are delayed by
@@ -43,7 +43,7 @@ type LeadershipTransfer struct {
 
 	keys *keys.Manager
 
-	mu sync.Mutex // serializes transfers
+	mu limit.Mutex // serializes transfers
 }
 
 // Limits of a leadership transfer.
@@ -87,7 +87,9 @@ func (lt *LeadershipTransfer) TryTransfer(ctx context.Context, why, to string) {
 // Transfer transfers leadership to the voter with the given ID, or to the best candidate if the ID
 // is empty. The why argument is logged as the reason.
 func (lt *LeadershipTransfer) Transfer(ctx context.Context, why, to string) (err error) {
-	lt.mu.Lock()
+	if err := lt.mu.LockContext(ctx); err != nil {
+		return fmt.Errorf("%w: another transfer is in progress: %w", ErrLeadershipTransfer, err)
+	}
 	defer lt.mu.Unlock()
 	if !lt.replica.IsLeader() {
 		return &replica.NotLeaderError{Leader: lt.replica.Leader()}
