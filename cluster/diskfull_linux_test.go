@@ -186,6 +186,32 @@ func testDiskFull(t *testing.T) {
 	t.Logf("%d records were acknowledged", w.count())
 }
 
+// The leader notices that a follower's disk is paused, although that follower responds to
+// heartbeats. Opening a named pipe for writing blocks like a paused disk, until it has a reader.
+func TestLeaderProbesTheFollowersDisks(t *testing.T) {
+	t.Parallel()
+	c := clustertest.Start(t, clustertest.Options{})
+	replaceable := func() bool { return c.Leader().BlocksFailover() }
+	c.Await("the followers could replace the leader", replaceable)
+	var pipes []string
+	for _, n := range c.Nodes {
+		pipe := n.DataPath("probe")
+		c.Await("no probe is in progress", func() bool { return syscall.Mkfifo(pipe, 0o600) == nil })
+		pipes = append(pipes, pipe)
+	}
+	if replaceable() {
+		t.Error("followers with paused disks could replace the leader")
+	}
+	for _, pipe := range pipes {
+		reader, err := os.OpenFile(pipe, os.O_RDWR, 0)
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { _ = reader.Close() })
+	}
+	c.Await("the followers' disks respond again", replaceable)
+}
+
 // diskWriter writes records sequentially, and remembers which were acknowledged.
 type diskWriter struct {
 	c     *clustertest.Cluster

@@ -193,3 +193,9 @@ func (n *Node) Reaches(id string) bool {
 // PretendQuorumLow makes this node lead as if a majority of the disks were below the reserve. The
 // node must have no Config.DiskReserve.
 func (n *Node) PretendQuorumLow() { n.quorumLow.Store(true) }
+
+// BlocksFailover reports whether this node would exit if its disk hung.
+func (n *Node) BlocksFailover() bool { return n.replica.BlocksFailover() }
+
+// DataPath returns the path of a file in the data directory.
+func (n *Node) DataPath(name string) string { return n.replica.Path(name) }

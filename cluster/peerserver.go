@@ -165,8 +165,11 @@ func (s *peerServer) Status(ctx context.Context, req *peerpb.StatusRequest) (*pe
 	// joined has no state yet when the leader calls it.
 	p, _ := s.n.cfg.Transport.PeerOf(ctx)
 	now, ok := s.n.cfg.Directory.ByKey(p.Key)
-	if !ok || !now.Raft && !req.GetBrief() {
+	if !ok || !now.Raft && (!req.GetBrief() || req.GetProbeDisk()) {
 		return nil, ErrNotAllowed
+	}
+	if req.GetProbeDisk() {
+		return &peerpb.StatusReply{}, s.n.replica.Disk.Probe(ctx)
 	}
 	reply := &peerpb.StatusReply{
 		Sealed: s.n.keys.Sealed(), Applied: s.n.store.Position().Index, DiskLow: s.n.replica.Disk.Status().Low,

@@ -5,11 +5,14 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
+	"log/slog"
 	"os"
 	"os/exec"
+	"runtime"
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -396,4 +399,47 @@ func TestCreateAfterCrash(t *testing.T) {
 	must(t, os.WriteFile(p+".new", []byte("half"), 0o600))
 	s := open(t, p, Config{})
 	must(t, s.StoreLogs(entries(1, 1, 1)))
+}
+
+// A leader exits only after the other voters could have replaced it for the whole deadline.
+func TestOnlyAPauseOfTheLeadersDiskAloneExits(t *testing.T) {
+	for _, tt := range []struct {
+		name              string
+		others, own, exit time.Duration // when the disks resume, and when the process exits (0: never)
+	}{
+		{"own disk", 0, time.Hour, 5 * time.Second},
+		{"all disks", time.Hour, time.Hour, 0},
+		{"own disk resumes last", time.Hour, time.Hour + 4*time.Second, 0},
+		{"own disk stays paused", time.Minute, time.Hour, time.Minute + 4500*time.Millisecond},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				began, exited := time.Now(), make(chan time.Duration, 1)
+				s := &Store{deadline: 5 * time.Second, log: slog.New(slog.DiscardHandler), cfg: Config{
+					Exit: func(error) { exited <- time.Since(began) },
+					BlocksFailover: func() bool {
+						time.Sleep(100 * time.Millisecond)
+						return time.Since(began) > tt.others
+					},
+				}}
+				var got time.Duration
+				var wg sync.WaitGroup
+				wg.Go(func() {
+					_ = s.guard("append to", func() error {
+						select {
+						case got = <-exited:
+							runtime.Goexit() // guard would block forever
+						case <-time.After(tt.own):
+						}
+						return nil
+					})
+				})
+				wg.Wait()
+				time.Sleep(time.Minute)
+				if got != tt.exit || len(exited) > 0 {
+					t.Errorf("exit after %v, want %v; exits after the write: %d", got, tt.exit, len(exited))
+				}
+			})
+		})
+	}
 }

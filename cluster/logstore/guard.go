@@ -18,27 +18,30 @@ func (e *StalledError) Error() string {
 	return fmt.Sprintf("raft log %s: the disk did not finish a write (%s the log) within %s: this node stops so that another can lead; check the disk, then start it again", e.Path, e.What, e.After)
 }
 
-// guard runs a write, and exits the process if the write exceeds the deadline while
-// Config.BlocksFailover is true. Otherwise it waits for the disk. If all nodes' disks pause, as
-// during a SAN failover, the followers wait, but the leader exits: it cannot tell that their disks
-// are paused too.
+// guard runs a write, and exits the process once the write has hung for the deadline while
+// Config.BlocksFailover was true. Other time does not count. So if all nodes' disks pause, as during
+// a SAN failover, the leader waits, even if its own disk resumes a little later than the others.
 //
 // Exiting lets another node take over. A leader whose disk hangs cannot step down, but keeps
 // sending heartbeats (hashicorp/raft issues 503 and 666). Returning an error would be unsafe,
 // because the hung write could still finish after newer writes.
 //
-// The deadline is measured as ten consecutive sleeps rather than one. If the whole process is
+// The deadline is measured as ten sleeps rather than one. If the whole process is
 // paused (SIGSTOP, a frozen container), the pause then uses up at most one sleep, and is not
 // mistaken for a hung disk.
 func (s *Store) guard(what string, write func() error) error {
 	const steps = 10
 	var over atomic.Bool // set by whichever happens first: the write returns or the deadline passes
 	timer := time.AfterFunc(s.deadline/steps, func() {
-		for step := 1; step < steps || !s.cfg.BlocksFailover(); step++ {
+		for step, counted := 1, 1; counted < steps; step++ {
 			if step == steps {
 				s.log.Error("the disk has not finished a write: this node waits for it", "after", s.deadline)
 			}
-			time.Sleep(s.deadline / steps)
+			next := time.After(s.deadline / steps)
+			if s.cfg.BlocksFailover() {
+				counted++
+			}
+			<-next
 			if over.Load() {
 				return
 			}

@@ -44,7 +44,8 @@ type Config struct {
 	Exit          func(error)   // exits the process, possibly asynchronously; default os.Exit(1)
 	Logger        *slog.Logger
 	// BlocksFailover reports whether this node keeps another one from leading. Only then does a
-	// write that exceeds WriteDeadline exit the process. It must not block. The default is true.
+	// write that exceeds WriteDeadline exit the process. It is called repeatedly while a write is
+	// slow, and must not wait for the local disk. The default is true.
 	BlocksFailover func() bool
 	// Room returns an error if the disk lacks space to append this many bytes of commands. If Room
 	// is nil, disk space is not checked.

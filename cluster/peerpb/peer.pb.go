@@ -28,8 +28,10 @@ const (
 type StatusRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// If set, the response omits serving_key and preferred. Only a voter may send other requests.
-	Brief         bool `protobuf:"varint,1,opt,name=brief,proto3" json:"brief,omitempty"`
-	Deals         bool `protobuf:"varint,2,opt,name=deals,proto3" json:"deals,omitempty"` // asks for the deals field, which is the only one that needs the HSM
+	Brief bool `protobuf:"varint,1,opt,name=brief,proto3" json:"brief,omitempty"`
+	Deals bool `protobuf:"varint,2,opt,name=deals,proto3" json:"deals,omitempty"` // asks for the deals field, which is the only one that needs the HSM
+	// If set, the response is empty, and is sent once a test write to the disk has returned.
+	ProbeDisk     bool `protobuf:"varint,3,opt,name=probe_disk,json=probeDisk,proto3" json:"probe_disk,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -74,6 +76,13 @@ func (x *StatusRequest) GetBrief() bool {
 func (x *StatusRequest) GetDeals() bool {
 	if x != nil {
 		return x.Deals
+	}
+	return false
+}
+
+func (x *StatusRequest) GetProbeDisk() bool {
+	if x != nil {
+		return x.ProbeDisk
 	}
 	return false
 }
@@ -1827,10 +1836,12 @@ var File_peerpb_peer_proto protoreflect.FileDescriptor
 
 const file_peerpb_peer_proto_rawDesc = "" +
 	"\n" +
-	"\x11peerpb/peer.proto\x12\fhizo.peer.v1\";\n" +
+	"\x11peerpb/peer.proto\x12\fhizo.peer.v1\"Z\n" +
 	"\rStatusRequest\x12\x14\n" +
 	"\x05brief\x18\x01 \x01(\bR\x05brief\x12\x14\n" +
-	"\x05deals\x18\x02 \x01(\bR\x05deals\"\xdd\x01\n" +
+	"\x05deals\x18\x02 \x01(\bR\x05deals\x12\x1d\n" +
+	"\n" +
+	"probe_disk\x18\x03 \x01(\bR\tprobeDisk\"\xdd\x01\n" +
 	"\vStatusReply\x12\x16\n" +
 	"\x06sealed\x18\x01 \x01(\bR\x06sealed\x12\x18\n" +
 	"\aapplied\x18\x02 \x01(\x04R\aapplied\x12\x14\n" +

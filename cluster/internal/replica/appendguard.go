@@ -38,8 +38,6 @@ type AppendGuard struct {
 	closing  sync.Once
 	closed   chan struct{}
 	relayed  sync.WaitGroup
-
-	unreachable sync.Map // set of the raft.ServerIDs to which the last heartbeat failed
 }
 
 func NewAppendGuard(rpc RaftTransport, snapshot func() (index, term uint64)) *AppendGuard {
@@ -83,26 +81,7 @@ func (g *AppendGuard) AppendEntries(
 	// Send a copy of the request. Raft reuses the original, and an in-memory transport may still be
 	// reading the request after a timeout.
 	args = new(*args)
-	err := g.RaftTransport.AppendEntries(id, to, clampCommitIndex(args), resp)
-	if err == nil {
-		g.unreachable.Delete(id)
-	} else if isHeartbeat(args) { // other requests can also time out on a slow link
-		g.unreachable.Store(id, struct{}{})
-	}
-	return err
-}
-
-// othersHaveQuorum reports whether the voters that the leader can reach form a quorum without it.
-// It relies on heartbeats, which continue while the leader's disk hangs. Heartbeats do not use the
-// followers' disks either, so a voter whose disk hangs counts as reachable. It never blocks.
-func (g *AppendGuard) othersHaveQuorum(leader string, voters []string) bool {
-	reachable := 0
-	for _, id := range voters {
-		if _, failed := g.unreachable.Load(raft.ServerID(id)); !failed && id != leader {
-			reachable++
-		}
-	}
-	return reachable >= Quorum(len(voters))
+	return g.RaftTransport.AppendEntries(id, to, clampCommitIndex(args), resp)
 }
 
 // AppendEntriesPipeline always fails, because pipelined requests would bypass the checks in

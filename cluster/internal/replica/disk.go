@@ -1,11 +1,13 @@
 package replica
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io/fs"
 	"log/slog"
 	"os"
+	"path/filepath"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -70,6 +72,7 @@ type Disk struct {
 	reserve uint64
 	log     *slog.Logger
 	statfs  func(dir string) (free, total uint64, err error)
+	probing chan struct{} // capacity 1; full while Probe's write is in progress
 
 	mu          sync.Mutex // serializes Measure
 	ballastSize uint64     // size of the ballast in bytes
@@ -85,7 +88,7 @@ type Disk struct {
 // (ballast) file, so that the state database has room to open. If reserve is 0, free space is never
 // measured.
 func openDisk(dir, ballast string, reserve uint64, log *slog.Logger) *Disk {
-	d := &Disk{dir: dir, ballast: ballast, reserve: reserve, log: log, statfs: diskSpace}
+	d := &Disk{dir: dir, ballast: ballast, reserve: reserve, log: log, statfs: diskSpace, probing: make(chan struct{}, 1)}
 	d.status.Store(&DiskStatus{})
 	if reserve == 0 {
 		if err := os.Remove(ballast); err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -108,6 +111,32 @@ func openDisk(dir, ballast string, reserve uint64, log *slog.Logger) *Disk {
 
 // Status returns the last measurement.
 func (d *Disk) Status() DiskStatus { return *d.status.Load() }
+
+// Probe writes and syncs a small file, and returns an error only if ctx is done first. A failed
+// write counts as a response, because a node with a full disk can still vote. At most one write is
+// in progress, so a paused disk blocks only one thread.
+func (d *Disk) Probe(ctx context.Context) error {
+	select {
+	case d.probing <- struct{}{}:
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+	done := make(chan struct{})
+	go func() {
+		defer func() { <-d.probing; close(done) }()
+		path := filepath.Join(d.dir, "probe")
+		if f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE, 0o600); err == nil {
+			_, _ = f.Write([]byte{0})
+			_ = errors.Join(f.Sync(), f.Close(), os.Remove(path))
+		}
+	}()
+	select {
+	case <-done:
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
 
 // Measure measures free space and updates the status. It creates or deletes the placeholder
 // (ballast) file as needed.

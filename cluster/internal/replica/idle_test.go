@@ -28,7 +28,6 @@ type idleCluster struct {
 type idleNode struct {
 	*raft.InmemTransport
 	cluster *idleCluster
-	guard   *AppendGuard
 	raft    *raft.Raft
 	state   *applied
 }
@@ -72,8 +71,8 @@ func runIdle(t *testing.T, test func(*testing.T, *idleCluster)) {
 				t.Fatal(err)
 			}
 			log := NewParallelLog(memoryLog{store}, func(err error) { t.Error(err) })
-			n.guard = NewAppendGuard(n, noSnapshot)
-			n.raft, err = raft.NewRaft(config, n.state, log, store, snaps, log.WrapTransport(n.guard))
+			guard := NewAppendGuard(n, noSnapshot)
+			n.raft, err = raft.NewRaft(config, n.state, log, store, snaps, log.WrapTransport(guard))
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -173,26 +172,5 @@ func TestEveryRunsOnTheBeat(t *testing.T) {
 				}
 			}
 		}
-	})
-}
-
-// A leader whose disk hangs exits only while the voters that it reaches could elect another leader.
-func TestOthersHaveQuorum(t *testing.T) {
-	runIdle(t, func(t *testing.T, c *idleCluster) {
-		leader, other := c.nodes[0], c.nodes[1]
-		check := func(want bool, voters ...string) {
-			t.Helper()
-			time.Sleep(5 * time.Second)
-			if got := leader.guard.othersHaveQuorum(string(leader.LocalAddr()), voters); got != want {
-				t.Errorf("voters %v: got %v, want %v", voters, got, want)
-			}
-		}
-		check(false, string(leader.LocalAddr()), string(other.LocalAddr()))
-		check(true, "a", "b", "c")
-		leader.Disconnect(other.LocalAddr())
-		check(false, "a", "b", "c")
-		check(true, "a", "b", "c", "d", "e")
-		leader.Connect(other.LocalAddr(), other.InmemTransport)
-		check(true, "a", "b", "c")
 	})
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/hizo/hizo/cluster/logstore"
+	"github.com/hizo/hizo/cluster/peerpb"
 	"github.com/hizo/hizo/fsm"
 	"github.com/hizo/hizo/fsm/snapshot"
 )
@@ -54,7 +55,7 @@ func (r *Replica) openStorage() (_ *Replica, err error) {
 	r.Snapshots = snaps
 	logs, err := logstore.Open(r.Path("raft.db"), logstore.Config{
 		Snapshot: snaps.Newest, Exit: r.Config.Halt, Logger: r.Config.Logger, Metrics: r.Config.Metrics,
-		Room: r.Disk.admitAppend, BlocksFailover: r.blocksFailover,
+		Room: r.Disk.admitAppend, BlocksFailover: r.BlocksFailover,
 	})
 	if err != nil {
 		return nil, fmt.Errorf("open the log: %w", err)
@@ -68,9 +69,41 @@ func (r *Replica) openStorage() (_ *Replica, err error) {
 	return r, nil
 }
 
-// blocksFailover reports whether this node leads, and reaches voters that form a quorum without it.
-func (r *Replica) blocksFailover() bool {
-	return r.started.Load() && r.IsLeader() && r.transport.othersHaveQuorum(r.Config.ID, r.Voters())
+// BlocksFailover reports whether this node leads, and the other voters could replace it: those that
+// are reachable and whose disks respond form a quorum. It takes at most diskProbeTimeout, and does
+// not use the local disk.
+func (r *Replica) BlocksFailover() bool {
+	return r.started.Load() && r.IsLeader() && othersHaveQuorum(r.Ctx, r.Config.ID, r.Voters(), r.probeDiskOf)
+}
+
+func (r *Replica) probeDiskOf(ctx context.Context, id string) error {
+	_, err := r.Peers.Client(id).Status(ctx, &peerpb.StatusRequest{ProbeDisk: true})
+	return err
+}
+
+const diskProbeTimeout = 2 * time.Second
+
+// othersHaveQuorum probes all voters except the leader, and returns true as soon as the probes of a
+// quorum have succeeded.
+func othersHaveQuorum(
+	ctx context.Context, leader string, voters []string, probe func(ctx context.Context, id string) error,
+) bool {
+	ctx, cancel := context.WithTimeout(ctx, diskProbeTimeout)
+	defer cancel()
+	others := Without(voters, leader)
+	results := make(chan error, len(others))
+	for _, id := range others {
+		go func() { results <- probe(ctx, id) }()
+	}
+	missing := Quorum(len(voters))
+	for range others {
+		if <-results == nil {
+			if missing--; missing == 0 {
+				return true
+			}
+		}
+	}
+	return false
 }
 
 func closeOnError(c io.Closer, err *error) {

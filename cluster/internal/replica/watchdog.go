@@ -60,9 +60,9 @@ func (c *progressCheck) stuck() bool {
 	return c.missed > c.limit
 }
 
-// Stalled returns an error if Raft's main loop, the state machine or the proposer has stopped
-// making progress. A node that is slow, sealed or without a quorum is not stalled. Stalled never
-// blocks.
+// Stalled returns an error if Raft's main loop, the state machine, the disk or the proposer has
+// stopped making progress. A node that is slow, sealed or without a quorum is not stalled. Stalled
+// never blocks.
 func (r *Replica) Stalled() error {
 	if err := r.stalled.Load(); err != nil {
 		return *err
@@ -79,6 +79,10 @@ func (r *Replica) watchdogLoop() {
 			// rejects an empty configuration without using the disk or the network. No other Raft
 			// call passes through the loop without side effects.
 			_ = r.Raft.BootstrapCluster(raft.Configuration{}).Error()
+			return true, 0
+		}},
+		{name: "the disk", limit: localChecks, sample: func() (bool, uint64) {
+			_ = r.parallel.Flush() // a leader appends outside Raft's main loop
 			return true, 0
 		}},
 		{name: "the proposer", limit: commitChecks, sample: r.Proposer.progress},

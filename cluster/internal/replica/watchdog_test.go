@@ -56,7 +56,7 @@ func startWatched(t *testing.T, voters ...raft.ServerID) *watched {
 			t.Fatal(err)
 		}
 	}
-	r := &Replica{Log: slog.New(slog.DiscardHandler)}
+	r := &Replica{Log: slog.New(slog.DiscardHandler), parallel: NewParallelLog(nil, nil)}
 	w := &watched{Replica: r, InmemStore: raft.NewInmemStore()}
 	var err error
 	r.Store, err = fsm.Open(fsm.Options{Dir: "state", FS: vfs.NewMem(), Halt: func(error) { w.onHalt.run() }})
@@ -123,6 +123,12 @@ func TestWatchdog(t *testing.T) {
 			data[0]++
 			w.Store.Apply(&raft.Log{Index: 100, Data: data})
 		}, "state machine"},
+		{"leader's append", one, func(w *watched, block func()) {
+			write := &logWrite{entries: []*raft.Log{{Index: 1}}, done: make(chan struct{})}
+			w.parallel.write.Store(write)
+			block()
+			close(write.done)
+		}, "disk"},
 		{"proposer", one, func(w *watched, block func()) { w.onApply.set(block); w.propose(w.Ctx) }, "proposer"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
@@ -146,6 +152,31 @@ func TestWatchdog(t *testing.T) {
 					t.Errorf("still stalled after the repair: %v", err)
 				}
 			})
+		})
+	}
+}
+
+// Each letter is a voter other than the leader: its disk (w)orks or is (p)aused, or it is (d)own.
+func TestOthersHaveQuorum(t *testing.T) {
+	for others, want := range map[string]bool{
+		"": false, "w": false, "ww": true, "wp": false, "wd": false, "pp": false,
+		"www": true, "wwp": false, "pwww": true, "dwww": true, "wwpd": false, "pppp": false,
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			voters, began := append(strings.Split(others, ""), "leader"), time.Now()
+			got := othersHaveQuorum(t.Context(), "leader", voters, func(ctx context.Context, id string) error {
+				switch id {
+				case "p":
+					<-ctx.Done()
+					return ctx.Err()
+				case "d":
+					return ErrShutdown
+				}
+				return nil
+			})
+			if took := time.Since(began); got != want || want && took > 0 {
+				t.Errorf("voters %q: got %v after %v, want %v", others, got, took, want)
+			}
 		})
 	}
 }
