@@ -19,8 +19,8 @@ func (e *StalledError) Error() string {
 }
 
 // guard runs a write, and exits the process once the write has hung for the deadline while
-// Config.BlocksFailover was true. Other time does not count. So if all nodes' disks pause, as during
-// a SAN failover, the leader waits, even if its own disk resumes a little later than the others.
+// Config.BlocksFailover was true. Other time does not count. So if all nodes' disks pause, as
+// during a SAN failover, the leader waits, even if its own disk resumes a little later.
 //
 // Exiting lets another node take over. A leader whose disk hangs cannot step down, but keeps
 // sending heartbeats (hashicorp/raft issues 503 and 666). Returning an error would be unsafe,
