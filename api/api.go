@@ -172,10 +172,12 @@ func (s *Server) register(r grpc.ServiceRegistrar, env server.Environment, c *Co
 	hizov1.RegisterLeaseServiceServer(r, leaseservice.New(leaseservice.Config{
 		Gate: g, Limits: limits, Logger: log, Leader: node, Engine: c.Leases, Probes: probes,
 	}))
-	hizov1.RegisterOverviewServiceServer(r, overview.New(overview.Config{
+	status := overview.New(overview.Config{
 		Gate: g, Logger: log, Node: node, Sinks: sinks, Backups: c.Backups, Federation: env.Federation,
-		Rotations: c.Rotations, Leases: c.Leases, ProbeSSO: singleSignOn.Probe,
-	}))
+		Rotations: c.Rotations, ProbeSSO: singleSignOn.Probe,
+	})
+	env.Go(func() { status.Run(ctx) })
+	hizov1.RegisterOverviewServiceServer(r, status)
 	hizov1.RegisterPasskeyServiceServer(r, passkey.New(passkey.Config{Gate: g}))
 	hizov1.RegisterPipelineServiceServer(r, pipeline.New(pipeline.Config{Gate: g, Limits: limits, CA: node.Keys()}))
 	hizov1.RegisterPolicyServiceServer(r, policy.New(policy.Config{Gate: g, Limits: limits}))

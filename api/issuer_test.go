@@ -697,3 +697,40 @@ func TestOutageOfIdentityProviders(t *testing.T) {
 	}
 	c.Login("bob")
 }
+
+// A login that waits for an issuer's keys counts as a failed login only once it has failed.
+func TestHangingIssuerBlocksNoOtherLogin(t *testing.T) {
+	t.Parallel()
+	options := apitest.Options{}
+	options.Nodes, options.Limits.Rates.Anonymous.Address = 1, limit.Rate{Every: time.Hour, Burst: 1}
+	c := &ci{Cluster: apitest.Start(t, options), Issuer: issuertest.New(t), t: t}
+	c.User("bob")
+	c.issuer(&hizov1.Issuer{Name: "ci", Url: c.URL, KeysUrl: c.URL + "/keys", Ca: c.CA, AllowLocal: true})
+	fetching, respond := make(chan struct{}, 1), make(chan struct{})
+	c.SetHandler(func(w http.ResponseWriter, r *http.Request) {
+		fetching <- struct{}{}
+		select {
+		case <-respond:
+			_, _ = w.Write(c.JWKS())
+		case <-r.Context().Done():
+		}
+	})
+	waiting, token, bob := make(chan error, 1), c.GitHub("another audience", nil), c.Client().Auth()
+	go func() { waiting <- errorOf(c.try(token, "")) }()
+	logIn := func() error {
+		return errorOf(bob.Login(t.Context(), &hizov1.LoginRequest{User: "bob", Password: []byte(apitest.Password)}))
+	}
+	select {
+	case <-fetching:
+	case err := <-waiting:
+		t.Fatalf("the login did not wait: %v", err)
+	}
+	c.Await("another login from the same address", func() bool { return logIn() == nil })
+	close(respond)
+	if err := <-waiting; why(err) != hizov1.ReasonUnauthenticated {
+		t.Errorf("the login that has waited: %v", err)
+	}
+	if err := logIn(); why(err) != hizov1.ReasonRateLimited {
+		t.Errorf("a login after the failed one: %v", err)
+	}
+}

@@ -236,7 +236,8 @@ func TestLeases_Slow(t *testing.T) {
 }
 
 // Status names a role whose last lease failed, until a lease is issued or the role or its admin
-// secret is changed. A caller who cannot list the role sees its pipelines instead.
+// secret is changed, under any leader. A caller who cannot list the role sees its pipelines
+// instead.
 func leaseFailuresInTheStatus(t *testing.T, l *leases) {
 	ctx, c := t.Context(), neighbors{l.Cluster, t}
 	must(l.Engineer.Upstreams().PutUpstream(ctx, &hizov1.PutUpstreamRequest{
@@ -272,6 +273,10 @@ func leaseFailuresInTheStatus(t *testing.T, l *leases) {
 		}
 		for _, g := range l.gates {
 			g.set(g.before, "create", nil)
+		}
+		if fix == "a new lease" {
+			leader := l.Leader()
+			l.Transfer(leader, l.Nodes[(slices.Index(l.Nodes, leader)+1)%len(l.Nodes)])
 		}
 		for as, want := range map[*apitest.Session][]string{
 			l.Engineer: {"lease.role-failing:ml/db"},

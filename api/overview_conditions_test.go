@@ -233,7 +233,7 @@ func TestOverviewNamesNodeFaultsWhileTheyLast_Slow(t *testing.T) {
 	awaitItems(t, c)
 }
 
-// A node's finding stays listed after it stops leading.
+// A node's finding stays listed after it stops leading, and after it restarts.
 func TestTamperedNodesAreListedUnderAnyLeader(t *testing.T) {
 	t.Parallel()
 	c := apitest.Start(t, apitest.Options{Options: clustertest.Options{Nodes: 3}})
@@ -247,6 +247,11 @@ func TestTamperedNodesAreListedUnderAnyLeader(t *testing.T) {
 	}
 	lead("n2")
 	awaitItems(t, c, "node.tampered:n1")
+	c.Kill(c.Nodes[0])
+	c.Restart(c.Nodes[0])
+	if c.Nodes[0].Status().Report.GetLastForged() == 0 {
+		t.Error("a restart has cleared the finding")
+	}
 }
 
 // oneValueTarget is a fake rotation target: an account that can hold only one credential at a time.

@@ -293,15 +293,29 @@ func TestOverviewFindsDenialsAmongManyRecords(t *testing.T) {
 	clock := new(clustertest.Clock)
 	c := apitest.Start(t, apitest.Options{Options: clustertest.Options{Nodes: 1, Clock: clock}})
 	bob := c.User("bob")
-	for range 10 {
+	for n := range 10 {
+		if got := namesWith(t, c.Engineer, hizov1.DenialsBurst); len(got) > 0 {
+			t.Errorf("bursts after %d denials: %v", n, got)
+		}
 		_, err := bob.Secrets().Reveal(t.Context(), &hizov1.RevealRequest{Vault: "ml", Path: "db"})
 		if why(err) != hizov1.ReasonPermissionDenied {
 			t.Fatal(err)
 		}
 	}
-	c.FillLog(t, 6000, "")
-	if got := namesWith(t, c.Engineer, hizov1.DenialsBurst); !slices.Equal(got, []string{"user/bob"}) {
-		t.Errorf("bursts: %v", got)
+	for range 60 {
+		c.Must(fsm.Command{
+			Principal: "user/eve", Audits: slices.Repeat([]fsm.Audit{{Action: "whoami", Decision: fsm.Denied}}, 100),
+		})
+	}
+	for _, when := range []string{"before", "after"} {
+		if when == "after" {
+			c.Kill(c.Nodes[0])
+			c.Restart(c.Nodes[0])
+			c.AwaitReady()
+		}
+		if got := namesWith(t, c.Engineer, hizov1.DenialsBurst); !slices.Equal(got, []string{"user/bob", "user/eve"}) {
+			t.Errorf("bursts %s a restart: %v", when, got)
+		}
 	}
 	clock.Advance(11 * time.Minute)
 	if got := namesWith(t, c.Engineer, hizov1.DenialsBurst); len(got) > 0 {

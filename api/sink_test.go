@@ -332,3 +332,16 @@ func TestSinkWithoutMACGetsNothing(t *testing.T) {
 		t.Errorf("a sink with the MAC of its proposal got records: %v", st)
 	}
 }
+
+// A new leader does not call a sink healthy before its first attempt has ended.
+func TestSinkStatusUnderANewLeader(t *testing.T) {
+	l := newSinkLab(t, clustertest.Options{Nodes: 1, Development: true})
+	l.ends("")(l.Engineer.Sinks().PutSink(t.Context(), labSink("hangs", true)))
+	l.Kill(l.Nodes[0])
+	l.Restart(l.Nodes[0])
+	l.Await("a status that does not call the sink healthy", func() bool {
+		status, _ := l.Engineer.Overview().GetOverview(t.Context(), &hizov1.GetOverviewRequest{})
+		return slices.Contains(status.GetUnavailable(), "sink") ||
+			strings.Contains(status.String(), string(hizov1.SinkFailing))
+	})
+}

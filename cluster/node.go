@@ -93,6 +93,7 @@ func Open(cfg Config, tasks ...LeaderTask) (*Node, error) {
 		checkpoints: checkpoint.NewManager(r), clock: clock.NewMonitor(r),
 	}
 	n.sealHealth.Store(&SealHealth{})
+	n.loadForged()
 	for _, task := range tasks {
 		n.tasks = append(n.tasks, serializeTask(task))
 	}

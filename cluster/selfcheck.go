@@ -2,13 +2,16 @@ package cluster
 
 import (
 	"context"
+	"os"
 	"slices"
+	"strconv"
 	"sync/atomic"
 	"time"
 
 	"github.com/hizo/hizo/cluster/internal/clock"
 	"github.com/hizo/hizo/cluster/internal/replica"
 	"github.com/hizo/hizo/cluster/peerpb"
+	"github.com/hizo/hizo/crypto/durable"
 )
 
 const (
@@ -18,6 +21,8 @@ const (
 	// next snapshot is overdue when that size exceeds both this threshold and twice
 	// Config.SnapshotBytes.
 	overdueSnapshotBytes = 512 << 20
+
+	forgedFile = "last-forged" // in the data directory; holds selfCheck.lastForged in decimal
 )
 
 // selfCheck caches the results of the health checks that can block. Those checks run in the
@@ -45,8 +50,16 @@ func (n *Node) ReportServices(check func() *Services) {
 }
 
 // ReportForged notes in the node's health Report that a stored record has just failed its MAC
-// check. The note is kept only in memory.
+// check. The note is written to disk within two seconds, so that it survives a restart.
 func (n *Node) ReportForged() { n.self.lastForged.Store(n.cfg.Clock().UnixMilli()) }
+
+// loadForged restores the note of ReportForged. A missing or damaged file counts as no note.
+func (n *Node) loadForged() {
+	text, _ := os.ReadFile(n.replica.Path(forgedFile))
+	if at, err := strconv.ParseInt(string(text), 10, 64); err == nil {
+		n.self.lastForged.Store(at)
+	}
+}
 
 // report returns this node's health without blocking.
 func (n *Node) report() *Report {
@@ -60,7 +73,16 @@ func (n *Node) report() *Report {
 
 // selfCheckLoop updates n.self until the node closes.
 func (n *Node) selfCheckLoop() {
+	var saved int64
+	saveForged := func() { // after an error, such as a full disk, the next call tries again
+		at := n.self.lastForged.Load()
+		if at != saved && durable.WriteFile(n.replica.Path(forgedFile), strconv.AppendInt(nil, at, 10)) == nil {
+			saved = at
+		}
+	}
+	defer saveForged()
 	for range replica.Every(n.replica.Ctx, selfCheckInterval) {
+		saveForged()
 		if check := n.self.checkServices.Load(); check != nil {
 			n.self.services.Store((*check)())
 		}

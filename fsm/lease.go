@@ -92,6 +92,9 @@ type leaseTerms struct {
 	Role    LeaseRole
 	Leases  uint32
 	Changed uint64
+
+	Failure      string // why the last user could not be created; empty once a lease is activated
+	FailureAdmin uint32 // Lease.AdminVersion of the lease that failed
 }
 
 func (o *leaseTerms) changed() uint64 { return o.Changed }
@@ -314,6 +317,16 @@ func (s *Store) LeaseRole(vault, name string) (LeaseRole, bool) {
 func (s *Store) LeaseTerms(revision [16]byte) (LeaseRole, uint32, bool) {
 	terms, ok := read[leaseTerms](s, objLeaseTerms(revision))
 	return terms.Role, terms.Leases, ok
+}
+
+// LeaseFailure returns why the last user of a lease role's revision could not be created (see
+// LeaseRevoke.Failure). It returns "" if a lease was activated since, or if the failed attempt used
+// another version of the admin secret than adminVersion.
+func (s *Store) LeaseFailure(revision [16]byte, adminVersion uint32) string {
+	if terms, _ := read[leaseTerms](s, objLeaseTerms(revision)); terms.FailureAdmin == adminVersion {
+		return terms.Failure
+	}
+	return ""
 }
 
 // LeaseRolesInUse returns the revisions of a vault's lease roles that are current or still have
@@ -593,7 +606,21 @@ func (b *LeaseActivate) apply(t *tx) outcome {
 	}
 	next := *have
 	next.State, next.Confirmed = LeaseActive, true
+	t.setLeaseFailure(have, "")
 	return t.changeLease(have, &next)
+}
+
+// setLeaseFailure stores why the user of a lease could not be created, or "" if it was created.
+func (t *tx) setLeaseFailure(l *Lease, why string) {
+	name := objLeaseTerms(l.Revision)
+	have := find[leaseTerms](t, name)
+	if have == nil || have.Failure == "" && why == "" {
+		return
+	}
+	next := *have
+	next.Failure = strings.ToValidUTF8(why[:min(len(why), maxLeaseError)], "")
+	next.FailureAdmin, next.Changed = l.AdminVersion, t.index
+	t.put(name, &next)
 }
 
 func (b *LeaseRenew) apply(t *tx) outcome {

@@ -79,6 +79,7 @@ type LeaseRevoke struct {
 	Of      string
 	Name    string
 	Version uint32
+	Failure string // with ID: why the lease's user could not be created, if that is the cause
 }
 
 // LeaseSweep starts revoking leases that have expired or are marked for revocation. It examines at
@@ -164,6 +165,9 @@ func (b *LeaseRevoke) apply(t *tx) outcome {
 		out.note = leaseNote(have)
 		if have.State == LeaseCreating || have.State == LeaseActive {
 			t.emit(Event{Kind: EventLeaseRevoked, Vault: have.Vault, Path: have.Role})
+		}
+		if b.Failure != "" {
+			t.setLeaseFailure(have, b.Failure)
 		}
 		t.beginRevocation(*have)
 		return out

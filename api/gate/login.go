@@ -14,6 +14,7 @@ import (
 	"github.com/hizo/hizo/api/apierror"
 	"github.com/hizo/hizo/api/auth"
 	"github.com/hizo/hizo/api/auth/federation"
+	"github.com/hizo/hizo/api/auth/issuer"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/name"
 	"github.com/hizo/hizo/api/policy"
@@ -138,7 +139,13 @@ func (g *Gate) verifyLogin(ctx context.Context, l *Login, commit func(context.Co
 			}
 		}
 		a.RequestID = request
-		proven, err := l.Verify(ctx, a)
+		// A login that waits for an issuer's keys has not failed. Its charge is refunded meanwhile,
+		// so that a slow issuer does not block other logins from the same address.
+		verifying, waited := ctx, false
+		if charged != nil {
+			verifying = issuer.OnWait(ctx, func() { waited = true; charged.Refund() })
+		}
+		proven, err := l.Verify(verifying, a)
 		if err != nil {
 			g.countUndecided(a, l, err)
 			return err
@@ -158,6 +165,12 @@ func (g *Gate) verifyLogin(ctx context.Context, l *Login, commit func(context.Co
 				return err
 			}
 			charged = nil
+		}
+		if waited && charged != nil && !l.Outage { // the login has failed after all
+			if charged, err = g.limiter.AllowLogin(from.addr, l.guessableAccount()); err != nil {
+				g.metrics.rateLimited.Inc()
+				return err
+			}
 		}
 		ctx, done := auditContext(ctx) // audit the decision even if the client disconnects
 		defer done()

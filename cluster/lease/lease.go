@@ -66,20 +66,7 @@ type Engine struct {
 
 	mu    sync.Mutex
 	slots map[string]*slots // semaphores by name; an entry is removed when it has no calls
-	// failures holds the lease roles whose last user could not be created, by vault and role name.
-	failures map[string]map[string]failure
 }
-
-// failure is why the last user of a lease role could not be created.
-type failure struct {
-	revision     [16]byte // of the role
-	adminVersion uint32   // of the administrator's secret
-	message      string   // see Engine.SafeMessage
-}
-
-// maxFailedRoles limits each vault's entries in Engine.failures, which keeps deleted roles until the
-// next term.
-const maxFailedRoles = 128
 
 // slots is a semaphore that limits one vault's concurrent calls to database servers.
 type slots struct {
@@ -97,10 +84,7 @@ func New(cfg Config) *Engine {
 	cfg.Workers = cmp.Or(cfg.Workers, 4)
 	cfg.BatchSize = min(cmp.Or(cfg.BatchSize, 64), fsm.MaxLeaseBatch)
 	cfg.MinInterval = cmp.Or(cfg.MinInterval, 200*time.Millisecond)
-	return &Engine{
-		cfg: cfg, log: cfg.Logger.With("component", "lease"), slots: map[string]*slots{},
-		failures: map[string]map[string]failure{},
-	}
+	return &Engine{cfg: cfg, log: cfg.Logger.With("component", "lease"), slots: map[string]*slots{}}
 }
 
 func (e *Engine) usersOfKind(kind string) (target.Users, error) {
@@ -174,41 +158,9 @@ func (e *Engine) Create(
 ) error {
 	user := userOf(role, l, admin)
 	user.Password = password
-	err := e.call(ctx, role, holderVault(l), admin, func(ctx context.Context, users target.Users) error {
+	return e.call(ctx, role, holderVault(l), admin, func(ctx context.Context, users target.Users) error {
 		return users.Create(ctx, user)
 	})
-	e.recordOutcome(ctx, role, admin.Version, err)
-	return err
-}
-
-// recordOutcome updates e.failures with the result of creating a user.
-func (e *Engine) recordOutcome(ctx context.Context, role fsm.LeaseRole, adminVersion uint32, err error) {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	switch failed := e.failures[role.Vault]; {
-	case err == nil:
-		delete(failed, role.Name)
-	case ctx.Err() != nil || errors.Is(err, target.ErrBusy): // the client has left, or will try again
-	case failed == nil:
-		e.failures[role.Vault] = map[string]failure{role.Name: {role.Revision, adminVersion, e.SafeMessage(err)}}
-	case len(failed) < maxFailedRoles:
-		failed[role.Name] = failure{role.Revision, adminVersion, e.SafeMessage(err)}
-	}
-}
-
-// LastFailure returns why the last call of Create for a role failed, in the form of SafeMessage. It
-// returns "" if the call succeeded, or if the role, the leader or the current version of the
-// administrator's secret (adminVersion) has changed since. e may be nil.
-func (e *Engine) LastFailure(role fsm.LeaseRole, adminVersion uint32) string {
-	if e == nil {
-		return ""
-	}
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	if f := e.failures[role.Vault][role.Name]; f.revision == role.Revision && f.adminVersion == adminVersion {
-		return f.message
-	}
-	return ""
 }
 
 // Renew updates the expiry of the lease's user on the database server. It reads the administrator's

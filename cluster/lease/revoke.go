@@ -29,9 +29,6 @@ var errPostponed = errors.New("postponed")
 //     delays only its own queue.
 func (e *Engine) RunLeaderTask(ctx context.Context, _ *cluster.Node, t *cluster.Term) {
 	ctx = Admin{}.restrict(ctx) // a call to a server that does not set its vault's allowlist reaches nothing
-	e.mu.Lock()
-	clear(e.failures) // another leader may have created users since
-	e.mu.Unlock()
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	wg.Go(func() { e.sweep(ctx, t) })

@@ -61,15 +61,3 @@ func TestCallsOfADelegatedVaultShareOneLimit(t *testing.T) {
 		}
 	})
 }
-
-func TestFailuresOfOneVaultDoNotHideThoseOfAnother(t *testing.T) {
-	e := New(Config{})
-	for i := range 2 * maxFailedRoles {
-		e.recordOutcome(t.Context(), fsm.LeaseRole{Vault: "a", Name: fmt.Sprint("db", i)}, 1, ErrAdmin)
-	}
-	role := fsm.LeaseRole{Vault: "b", Name: "db"}
-	e.recordOutcome(t.Context(), role, 1, ErrAdmin)
-	if got := e.LastFailure(role, 1); got != ErrAdmin.Error() || len(e.failures["a"]) != maxFailedRoles {
-		t.Errorf("the failure of b/db is %q, and vault a has %d entries", got, len(e.failures["a"]))
-	}
-}

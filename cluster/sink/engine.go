@@ -77,6 +77,9 @@ type Status struct {
 	Cursor       fsm.SinkCursor
 	Error        string // error of the last delivery attempt; empty if it succeeded
 	FailingSince int64  // cluster time at which the current run of failures began, Unix milliseconds
+	// Unknown is true until the first attempt has ended, for a sink that may have been failing under
+	// the previous leader.
+	Unknown bool
 }
 
 // New returns an Engine. Register its RunLeaderTask with the node.
@@ -185,6 +188,7 @@ func redactError(err error, credential secret.Bytes) error {
 // due. While the node is unsealed, it also runs one worker goroutine per sink.
 func (e *Engine) RunLeaderTask(ctx context.Context, _ *cluster.Node, t *cluster.Term) {
 	store, running, forged := t.Store(), make(map[string]*worker), make(map[string]bool)
+	inherited := store.Position().Index
 	for ctx.Err() == nil {
 		seen := fsm.Read{Object: fsm.ObjSinks, Index: store.Index(fsm.ObjSinks)}
 		sinks, changes := store.Sinks(), store.SinkChanges()
@@ -196,7 +200,7 @@ func (e *Engine) RunLeaderTask(ctx context.Context, _ *cluster.Node, t *cluster.
 			// stop all workers, so that a sealed node keeps no sink credentials in memory
 			sinks, changes = nil, nil
 		}
-		e.reconcile(ctx, t, running, sinks)
+		e.reconcile(ctx, t, running, sinks, inherited)
 		for _, c := range changes {
 			// Log only an invalid MAC. Other errors are transient: the change was canceled, or the
 			// cluster cannot commit right now.
@@ -224,8 +228,11 @@ func (e *Engine) RunLeaderTask(ctx context.Context, _ *cluster.Node, t *cluster.
 }
 
 // reconcile starts a worker for each of the given sinks that has none, and stops the workers of
-// changed or deleted sinks. It does not wait for any worker.
-func (e *Engine) reconcile(ctx context.Context, t *cluster.Term, running map[string]*worker, sinks []fsm.Sink) {
+// changed or deleted sinks. It does not wait for any worker. Changes up to the Raft index
+// `inherited` were made before this term.
+func (e *Engine) reconcile(
+	ctx context.Context, t *cluster.Term, running map[string]*worker, sinks []fsm.Sink, inherited uint64,
+) {
 	for name, w := range running {
 		if !slices.ContainsFunc(sinks, func(s fsm.Sink) bool { return s.Name == name && s.Changed == w.sink.Changed }) {
 			w.stop()
@@ -234,15 +241,15 @@ func (e *Engine) reconcile(ctx context.Context, t *cluster.Term, running map[str
 	}
 	for _, s := range sinks {
 		if running[s.Name] == nil {
-			running[s.Name] = e.start(ctx, t, s)
+			running[s.Name] = e.start(ctx, t, s, s.Changed <= inherited)
 		}
 	}
 }
 
-func (e *Engine) start(ctx context.Context, t *cluster.Term, s fsm.Sink) *worker {
+func (e *Engine) start(ctx context.Context, t *cluster.Term, s fsm.Sink, unknown bool) *worker {
 	ctx, stop := context.WithCancel(ctx)
 	w := &worker{engine: e, term: t, sink: s, stop: stop, done: make(chan struct{})}
-	w.status.Store(&Status{Cursor: t.Store().SinkCursor(s.Name)})
+	w.status.Store(&Status{Cursor: t.Store().SinkCursor(s.Name), Unknown: unknown})
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	before := e.workers[s.Name]

@@ -204,9 +204,20 @@ func (r *remote) findWithin(ctx context.Context, kid string, wait time.Duration)
 	}
 }
 
+type onWaitKey struct{}
+
+// OnWait returns a context with which the verification of a token calls f before each wait for the
+// issuer's keys. f runs in the goroutine that verifies.
+func OnWait(ctx context.Context, f func()) context.Context {
+	return context.WithValue(ctx, onWaitKey{}, f)
+}
+
 // await waits for a fetch that lookup has returned.
 func (r *remote) await(ctx context.Context, flight <-chan struct{}, timeout <-chan time.Time) error {
 	defer r.stopWaiting()
+	if f, ok := ctx.Value(onWaitKey{}).(func()); ok {
+		f()
+	}
 	for slow := time.After(slowAfter); ; {
 		select {
 		case <-flight:

@@ -158,9 +158,13 @@ func (s *Service) Issue(ctx context.Context, req *hizov1.IssueLeaseRequest) (*hi
 		// requests a new lease.
 		busy := apierror.RateLimited(time.Millisecond)
 		busy.Message = fmt.Sprintf("%s: the user could not be created yet: %s", t.Name, s.engine.SafeMessage(err))
-		return nil, s.abandon(ctx, m, busy)
+		return nil, s.abandon(ctx, m, "", busy)
 	} else if err != nil {
-		return nil, s.abandon(ctx, m, s.targetError(m.lease, "user could not be created", err))
+		failure := ""
+		if ctx.Err() == nil { // a client that has left says nothing about the server
+			failure = s.engine.SafeMessage(err)
+		}
+		return nil, s.abandon(ctx, m, failure, s.targetError(m.lease, "user could not be created", err))
 	}
 	// Authorize again, because the caller may have lost the permission while the database user was
 	// being created.
@@ -171,7 +175,7 @@ func (s *Service) Issue(ctx context.Context, req *hizov1.IssueLeaseRequest) (*hi
 		},
 	})
 	if err != nil {
-		return nil, s.abandon(ctx, m, retryIfRevoked(err))
+		return nil, s.abandon(ctx, m, "", retryIfRevoked(err))
 	}
 	return s.release(res, req, m)
 }
@@ -319,14 +323,14 @@ func renewableUntil(res *gate.Result, l fsm.Lease) int64 {
 // abandon revokes a lease whose credential will not be returned to the client. If the revocation
 // cannot be committed, for example after a loss of leadership, this node drops the database user
 // itself. It cannot rely on the new leader to drop the user, because that leader may already have
-// deleted the lease.
-func (s *Service) abandon(ctx context.Context, m *pendingLease, why error) error {
+// deleted the lease. If `failure` is not empty, `hizo status` reports it for the lease's role.
+func (s *Service) abandon(ctx context.Context, m *pendingLease, failure string, why error) error {
 	ctx = context.WithoutCancel(ctx)
 	recording, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
 	err := s.gate.RecordInternal(recording, fsm.Audit{
 		Action: string(policy.LeaseRevoke), Resource: m.lease.Principal, Decision: fsm.Allowed, Detail: "not released",
-	}, &fsm.LeaseRevoke{ID: m.lease.ID})
+	}, &fsm.LeaseRevoke{ID: m.lease.ID, Failure: failure})
 	if err != nil {
 		dropped := s.engine.Drop(ctx, m.role, m.lease, m.admin)
 		s.log.Info("a lease that was not released ends at its deadline", "lease", fsm.LeaseText(m.lease.ID), "error",

@@ -40,13 +40,6 @@ const (
 	maxUnsigned      = time.Minute
 	breakGlassFor    = day
 
-	burstSize   = 10 // this many denials of one identity within burstWindow count as a burst
-	burstWindow = 10 * time.Minute
-	// The audit log has no index of decisions. To keep a call cheap, the search for bursts covers at
-	// most the newest burstRecords records, and stops after burstDenials matches.
-	burstRecords = 250_000
-	burstDenials = 5000
-
 	queueSample = 16 // how many leases of each revocation queue are searched for a failure
 )
 
@@ -179,7 +172,7 @@ func (s *survey) checkLeaseRoles(vaults gate.Vaults) {
 // lastLeaseFailure returns why the last lease of a role failed at the database server, or "".
 func (s *survey) lastLeaseFailure(role fsm.LeaseRole) string {
 	admin, _ := s.Store.Secret(role.Vault, role.AdminPath)
-	return s.Leases.LastFailure(role, admin.Current)
+	return s.Store.LeaseFailure(role.Revision, admin.Current)
 }
 
 func (s *survey) checkPipelines() error {
@@ -303,7 +296,7 @@ func (s *survey) checkBackups() error {
 	return nil
 }
 
-func (s *survey) checkSinks() error {
+func (s *survey) checkSinks() (err error) {
 	const status = "hizo audit sink status"
 	running := s.Sinks.Statuses()
 	for _, have := range s.Store.Sinks() {
@@ -313,6 +306,8 @@ func (s *survey) checkSinks() error {
 			s.add(hizov1.SinkFailing.Failure(have.Name, "The audit sink fails: "+st.Error, status).Since(st.FailingSince))
 		case sink.Lag(s.Store, next) > maxSinkLag:
 			s.add(hizov1.SinkLagging.Failure(have.Name, "The audit sink is more than two hours behind.", status))
+		case st.Unknown:
+			err = errPending
 		}
 	}
 	for _, c := range s.Store.SinkChanges() {
@@ -324,7 +319,7 @@ func (s *survey) checkSinks() error {
 		}
 		s.add(hizov1.SinkChangePending.Warning(c.ID, text, "hizo audit sink list"))
 	}
-	return nil
+	return err
 }
 
 func (s *survey) checkCheckpoints() error {
@@ -373,38 +368,6 @@ func (s *survey) checkAccess() error {
 	if access, _ := s.Store.Access(); access.Enrolled != 0 && s.age(access.Enrolled) < breakGlassFor {
 		s.add(hizov1.AccessBreakGlass.Warning("", "Key holders enrolled a SecurityEngineer. Check that this was intended.",
 			"hizo audit search --action access.enroll").Since(access.Enrolled))
-	}
-	return nil
-}
-
-// checkDenials finds the identities with many recent denials.
-func (s *survey) checkDenials() error {
-	spans, err := s.Store.AuditSpans(s.Now-burstWindow.Milliseconds(), 0)
-	if err != nil || len(spans) == 0 {
-		return err
-	}
-	end := spans[0].To // there are several spans only after a clock correction
-	newest := fsm.AuditSpan{From: max(spans[len(spans)-1].From, end-min(end, burstRecords)), To: end}
-	counts, first, denials := map[string]uint32{}, map[string]int64{}, 0
-	for rec, err := range s.Store.AuditFind(s.ctx, newest, fsm.AuditQuery{
-		Where: func(r fsm.AuditRecord) bool { return r.Decision == fsm.Denied },
-	}) {
-		if err != nil {
-			return err
-		}
-		if s.age(rec.Time) <= burstWindow {
-			counts[rec.Principal] += max(1, rec.Count)
-			first[rec.Principal] = min(rec.Time, cmp.Or(first[rec.Principal], rec.Time))
-		}
-		if denials++; denials == burstDenials {
-			break
-		}
-	}
-	for _, who := range slices.Sorted(maps.Keys(counts)) {
-		if counts[who] >= burstSize {
-			s.add(hizov1.DenialsBurst.Warning(who, fmt.Sprintf("Denied %d times within ten minutes.", counts[who]),
-				"hizo audit search --decision denied").Since(first[who]))
-		}
 	}
 	return nil
 }

@@ -48,7 +48,7 @@ var topics = []topic{
 // Errors that topic.check can return, but that do not indicate a failure of this node.
 var (
 	errHidden  = errors.New("the topic is hidden from the caller")
-	errPending = errors.New("a member or an identity provider has not responded to this leader yet")
+	errPending = errors.New("a member, a sink or an identity provider has not responded to this leader yet")
 )
 
 // survey collects the items that need attention during one GetOverview call.
@@ -59,6 +59,7 @@ type survey struct {
 	status cluster.Status
 	items  []*attention.Item
 
+	denials     *denials
 	leaseVaults gate.Vaults // the vaults whose lease roles checkLeases has examined
 
 	fields     map[fsm.Ref][]string // field names of the secret versions that were decrypted recently
@@ -74,7 +75,7 @@ func (s *Service) GetOverview(ctx context.Context, _ *hizov1.GetOverviewRequest)
 		Subjects: []gate.Subject{gate.OnSystem(policy.Status)},
 	}, func(v *callerView) *hizov1.GetOverviewResponse {
 		out := &hizov1.GetOverviewResponse{TimeUnix: v.Now / 1000}
-		found := &survey{callerView: v, Config: s.cfg, ctx: ctx, status: s.cfg.Node.Status()}
+		found := &survey{callerView: v, Config: s.cfg, ctx: ctx, status: s.cfg.Node.Status(), denials: s.denials}
 		for _, t := range topics {
 			err := errHidden
 			if t.permissions == nil || slices.ContainsFunc(t.permissions, v.may) {

@@ -14,13 +14,15 @@ import (
 	"github.com/hizo/hizo/api/policy"
 	"github.com/hizo/hizo/cluster"
 	"github.com/hizo/hizo/cluster/backup/scheduler"
-	"github.com/hizo/hizo/cluster/lease"
 	"github.com/hizo/hizo/cluster/sink"
 	"github.com/hizo/hizo/fsm"
 )
 
 // Node is the part of *cluster.Node that the service uses.
-type Node interface{ Status() cluster.Status }
+type Node interface {
+	Status() cluster.Status
+	Store() *fsm.Store
+}
 
 // Backups is the part of *scheduler.Scheduler that the service uses.
 type Backups interface{ LastFailure() *scheduler.Failure }
@@ -37,9 +39,8 @@ type Config struct {
 	Node   Node
 
 	Sinks      *sink.Engine
-	Backups    Backups       // nil if this node has no backup destination
-	Rotations  Rotations     // nil if secret rotation is disabled
-	Leases     *lease.Engine // nil if leases are disabled
+	Backups    Backups   // nil if this node has no backup destination
+	Rotations  Rotations // nil if secret rotation is disabled
 	Federation *federation.Federation
 	// ProbeSSO starts a test of the single sign-on provider.
 	ProbeSSO func(gate.View) (issuer.Probe, error)
@@ -48,13 +49,14 @@ type Config struct {
 // Service implements hizov1.OverviewServiceServer.
 type Service struct {
 	hizov1.UnimplementedOverviewServiceServer
-	gate *gate.Gate
-	cfg  Config
+	gate    *gate.Gate
+	cfg     Config
+	denials *denials
 }
 
-// New returns the service.
+// New returns the service. The caller must start its Run method.
 func New(c Config) *Service {
-	return &Service{gate: c.Gate, cfg: c}
+	return &Service{gate: c.Gate, cfg: c, denials: newDenials()}
 }
 
 // callerView gives access to the cluster's state, and checks what one caller is allowed to see.
