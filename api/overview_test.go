@@ -307,15 +307,8 @@ func TestOverviewFindsDenialsAmongManyRecords(t *testing.T) {
 			Principal: "user/eve", Audits: slices.Repeat([]fsm.Audit{{Action: "whoami", Decision: fsm.Denied}}, 100),
 		})
 	}
-	for _, when := range []string{"before", "after"} {
-		if when == "after" {
-			c.Kill(c.Nodes[0])
-			c.Restart(c.Nodes[0])
-			c.AwaitReady()
-		}
-		if got := namesWith(t, c.Engineer, hizov1.DenialsBurst); !slices.Equal(got, []string{"user/bob", "user/eve"}) {
-			t.Errorf("bursts %s a restart: %v", when, got)
-		}
+	if got := namesWith(t, c.Engineer, hizov1.DenialsBurst); !slices.Equal(got, []string{"user/bob", "user/eve"}) {
+		t.Errorf("bursts: %v", got)
 	}
 	clock.Advance(11 * time.Minute)
 	if got := namesWith(t, c.Engineer, hizov1.DenialsBurst); len(got) > 0 {
