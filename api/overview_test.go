@@ -39,10 +39,10 @@ func TestOverviewIsFilteredByRole(t *testing.T) {
 		_, _ = anonymous.Vaults().ListVaults(t.Context(), &hizov1.ListVaultsRequest{})
 	}
 	facts := []string{
-		"could not be dropped", "fails: no route", "SOON expires", "LATE", "Denied 10 times", "no verified backup",
+		"could not be dropped", "fails: no route", "SOON expires", "LATE", "Denied at least 10 times", "no verified backup",
 	}
 	for as, want := range map[*apitest.Session]string{
-		f.Engineer:                      "could not be dropped, fails: no route, SOON expires, Denied 10 times, no verified backup",
+		f.Engineer:                      "could not be dropped, fails: no route, SOON expires, Denied at least 10 times, no verified backup",
 		f.User("olga", "PipelineOwner"): "SOON expires",
 		anonymous:                       "",
 	} {
