@@ -39,10 +39,10 @@ func TestOverviewIsFilteredByRole(t *testing.T) {
 		_, _ = anonymous.Vaults().ListVaults(t.Context(), &hizov1.ListVaultsRequest{})
 	}
 	facts := []string{
-		"could not be dropped", "fails: no route", "SOON expires", "LATE", "Denied 10 times", "no verified backup",
+		"could not be dropped", "fails: no route", "SOON expires", "LATE", "Denied at least 10 times", "no verified backup",
 	}
 	for as, want := range map[*apitest.Session]string{
-		f.Engineer:                      "could not be dropped, fails: no route, SOON expires, Denied 10 times, no verified backup",
+		f.Engineer:                      "could not be dropped, fails: no route, SOON expires, Denied at least 10 times, no verified backup",
 		f.User("olga", "PipelineOwner"): "SOON expires",
 		anonymous:                       "",
 	} {
@@ -293,14 +293,21 @@ func TestOverviewFindsDenialsAmongManyRecords(t *testing.T) {
 	clock := new(clustertest.Clock)
 	c := apitest.Start(t, apitest.Options{Options: clustertest.Options{Nodes: 1, Clock: clock}})
 	bob := c.User("bob")
-	for range 10 {
+	for n := range 10 {
+		if got := namesWith(t, c.Engineer, hizov1.DenialsBurst); len(got) > 0 {
+			t.Errorf("bursts after %d denials: %v", n, got)
+		}
 		_, err := bob.Secrets().Reveal(t.Context(), &hizov1.RevealRequest{Vault: "ml", Path: "db"})
 		if why(err) != hizov1.ReasonPermissionDenied {
 			t.Fatal(err)
 		}
 	}
-	c.FillLog(t, 6000, "")
-	if got := namesWith(t, c.Engineer, hizov1.DenialsBurst); !slices.Equal(got, []string{"user/bob"}) {
+	for range 60 {
+		c.Must(fsm.Command{
+			Principal: "user/eve", Audits: slices.Repeat([]fsm.Audit{{Action: "whoami", Decision: fsm.Denied}}, 100),
+		})
+	}
+	if got := namesWith(t, c.Engineer, hizov1.DenialsBurst); !slices.Equal(got, []string{"user/bob", "user/eve"}) {
 		t.Errorf("bursts: %v", got)
 	}
 	clock.Advance(11 * time.Minute)
