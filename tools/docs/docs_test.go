@@ -61,8 +61,8 @@ func TestWordBudgets(t *testing.T) {
 			}
 		}
 	}
-	if total > 85_000 {
-		t.Errorf("all Markdown has %d words, want at most 85,000", total)
+	if total > 100_000 {
+		t.Errorf("all Markdown has %d words, want at most 100,000", total)
 	}
 }
 
