@@ -45,7 +45,7 @@ func (s *Service) Run(ctx context.Context) {
 		select {
 		case <-tick.C: // GetOverview reports an error that persists
 			store := s.cfg.Node.Store()
-			_, _ = s.denials.bursts(ctx, store, store.Time())
+			_, _ = s.denials.bursts(ctx, ctx, store, store.Time())
 		case <-ctx.Done():
 			return
 		}
@@ -54,13 +54,14 @@ func (s *Service) Run(ctx context.Context) {
 
 // bursts reads the new audit records. It returns the principals that have a burst of denials at the
 // cluster time `now`, each with the time of the first of its newest burstSize denials. With an
-// error, the result may be incomplete.
-func (d *denials) bursts(ctx context.Context, store *fsm.Store, now int64) (map[string]int64, error) {
+// error, the result may be incomplete. If another call is reading, bursts waits for it until `wait`
+// is done.
+func (d *denials) bursts(ctx, wait context.Context, store *fsm.Store, now int64) (map[string]int64, error) {
 	select {
 	case d.turn <- struct{}{}:
 		defer func() { <-d.turn }()
-	case <-ctx.Done():
-		return nil, ctx.Err()
+	case <-wait.Done():
+		return nil, errPending
 	}
 	since := now - burstWindow.Milliseconds()
 	// Records are later than the store's time only if a clock correction has set that time back.
@@ -129,7 +130,9 @@ func (d *denials) add(rec fsm.AuditRecord) {
 // checkDenials finds the identities with many recent denials.
 func (s *survey) checkDenials() error {
 	// A client that leaves must not cancel the read, which would discard the counts.
-	bursts, err := s.denials.bursts(context.WithoutCancel(s.ctx), s.Store, s.Now)
+	wait, cancel := context.WithTimeout(s.ctx, denialsInterval)
+	defer cancel()
+	bursts, err := s.denials.bursts(context.WithoutCancel(s.ctx), wait, s.Store, s.Now)
 	for _, who := range slices.Sorted(maps.Keys(bursts)) {
 		s.add(hizov1.DenialsBurst.Warning(who, fmt.Sprintf("Denied at least %d times within ten minutes.", burstSize),
 			"hizo audit search --decision denied").Since(bursts[who]))

@@ -48,7 +48,7 @@ var topics = []topic{
 // Errors that topic.check can return, but that do not indicate a failure of this node.
 var (
 	errHidden  = errors.New("the topic is hidden from the caller")
-	errPending = errors.New("a member, a sink or an identity provider has not responded to this leader yet")
+	errPending = errors.New("this leader is still waiting for the result of a check")
 )
 
 // survey collects the items that need attention during one GetOverview call.
