@@ -235,6 +235,32 @@ func TestUnknownOutcomeIsTyped(t *testing.T) {
 	})
 }
 
+// If the last node dies during a login or a lease request, the caller must see an outage. The
+// outcome of a mutation is also unknown.
+func TestInterruptedMutationIsAnOutage(t *testing.T) {
+	for _, method := range []string{
+		hizov1.LeaseService_Issue_FullMethodName, hizov1.SecretService_Start_FullMethodName,
+		hizov1.AuthService_LoginWorkload_FullMethodName, hizov1.AuthService_Login_FullMethodName,
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			ca := newAuthority(t)
+			var dying *node
+			dying = newVirtualNode(t, ca, func(ctx context.Context, _ int) error {
+				go dying.server.Stop()
+				<-ctx.Done()
+				return ctx.Err()
+			})
+			dying.set(func() { dying.anyMethod = true })
+			c := newClient(t, ca, func(cfg *client.Config) { cfg.Timeout = time.Second }, dying)
+			err := c.Invoke(t.Context(), method, &hizov1.WhoAmIRequest{}, &hizov1.WhoAmIResponse{})
+			_, unknown := errors.AsType[*client.UnknownOutcomeError](err)
+			if unknown == hizov1.Repeatable(method) || !client.IsOutage(err) || client.IsDenial(err) {
+				t.Errorf("%s: unknown %t, outage %t: %v", method, unknown, client.IsOutage(err), err)
+			}
+		})
+	}
+}
+
 // If the response to a logout is lost, the retry is denied because the token is already revoked. So
 // a denial after a lost response must be reported as an unknown outcome, not as a failure.
 func TestDenialAfterAmbiguityIsUnknown(t *testing.T) {

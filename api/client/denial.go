@@ -16,15 +16,16 @@ func IsDenial(err error) bool {
 	return errors.Is(err, ErrNoToken)
 }
 
-// IsOutage reports whether err is an *Error that means that the cluster was unreachable or could
-// not serve the request. An outage does not revoke access, so the caller may keep using secret
-// values that it fetched earlier.
+// IsOutage reports whether err means that the cluster was unreachable or could not serve the
+// request. An outage does not revoke access, so the caller may keep using secret values that it
+// fetched earlier. A change may still have taken effect: see UnknownOutcomeError.
 //
 // The Python package has the same list of outage reasons (api/python/src/hizo/_errors.py).
 func IsOutage(err error) bool {
 	e, ok := errors.AsType[*Error](err)
 	if !ok {
-		return false
+		_, unreachable := errors.AsType[*ConnectError](err) // last attempt of an UnknownOutcomeError
+		return unreachable
 	}
 	switch e.Reason {
 	case "", ReasonUnreachable, ReasonTimeout, hizov1.ReasonNotLeader, hizov1.ReasonSealed,

@@ -46,7 +46,7 @@
 // ReasonTimeout, or one of the Reason constants in package hizov1.
 //
 // An *UnknownOutcomeError means that a change may have been applied. It wraps the last attempt's
-// *Error, so check for *UnknownOutcomeError first. For 24 hours, the call can safely be repeated
+// error, so check for *UnknownOutcomeError first. For 24 hours, the call can safely be repeated
 // with the error's request ID (see WithRequestID). The cluster then applies the change at most
 // once.
 //

@@ -103,7 +103,9 @@ func New(opts Options) (*Agent, error) {
 		used: make(chan map[string]uint32, 1), inUse: map[string]map[string]uint32{},
 	}
 	a.retry.First = firstRetry
-	a.listeners = &listeningSource{Source: opts.Source, broker: opts.Broker, log: opts.Log, pending: opts.Config.Connect}
+	a.listeners = &listeningSource{
+		Source: opts.Source, cluster: opts.Cluster, broker: opts.Broker, log: opts.Log, pending: opts.Config.Connect,
+	}
 	a.source = a.listeners
 	for _, f := range opts.Config.Files {
 		a.files = append(a.files, &file{FileConfig: f, environ: opts.Environ})
@@ -156,6 +158,11 @@ func (a *Agent) Run(ctx context.Context) (int, error) {
 	}
 	a.acks = values.NewAcknowledger(ctx, a.source, said, a.note)
 	a.updateSocket(set, until)
+	a.listeners.running = true
+	toCache := make(chan *values.Set, 1)
+	caching.Go(func() { a.keepCache(ctx, toCache) })
+	// Follow changes before writing any file, so that a write that hangs does not delay a denial.
+	news := a.serve(values.Follow(ctx, a.source, cached, a.note), toCache)
 	if err = a.update(set); err != nil && !a.canWaitForFiles(set) {
 		return 0, err
 	}
@@ -169,10 +176,7 @@ func (a *Agent) Run(ctx context.Context) (int, error) {
 			a.log.Warn("the command waits for a lease or an upstream", slog.Any("variables", missing))
 		}
 	}
-	a.listeners.running = true
-	toCache := make(chan *values.Set, 1)
-	caching.Go(func() { a.keepCache(ctx, toCache) })
-	return a.follow(ctx, set, a.serve(values.Follow(ctx, a.source, cached, a.note), toCache))
+	return a.follow(ctx, set, news)
 }
 
 // FailStartup handles an error of the agent's login or of its initial fetch, and returns that
@@ -221,7 +225,7 @@ func (a *Agent) follow(ctx context.Context, set *values.Set, news <-chan *values
 	initial := true       // whether set still holds the initial values, whose reloads must succeed
 	for starting := true; ; {
 		a.startReload(ctx)
-		if starting && a.reloads.running == nil && set.Denied == nil && !a.commandMustWait(set) {
+		if starting && len(news) == 0 && a.reloads.running == nil && set.Denied == nil && !a.commandMustWait(set) {
 			starting, ended = false, a.startCommand(ctx, set)
 		}
 		select {

@@ -251,11 +251,17 @@ files:
 }
 
 func TestDenialDoesNotWaitForTheDisk(t *testing.T) {
+	t.Run("first write", func(t *testing.T) { denyDuringWrite(t, 1) })
+	t.Run("later write", func(t *testing.T) { denyDuringWrite(t, 2) })
+}
+
+// denyDuringWrite checks that the socket serves a denial while the nth write of a file hangs.
+func denyDuringWrite(t *testing.T, n int) {
 	dir, replace, hanging := t.TempDir(), replaceFile, make(chan struct{})
 	t.Cleanup(func() { replaceFile = replace })
 	writes := 0
 	replaceFile = func(path string, fill func(*os.File) error) error {
-		if writes++; writes == 2 {
+		if writes++; writes == n {
 			close(hanging)
 			<-t.Context().Done()
 		}
@@ -264,8 +270,10 @@ func TestDenialDoesNotWaitForTheDisk(t *testing.T) {
 	src := newSource(set(1, "one", "a"), nil)
 	run(t, configure(t, dir, variables+fmt.Sprintf(`files: [{path: pw, template: '{{variable "PW"}}'}]
 socket: {path: s, allow: [{user: '%d', variables: ['*']}]}`, os.Getuid())), src)
-	await(t, "the file", holds(filepath.Join(dir, "pw"), "one"))
-	src.put(set(2, "two", "a"))
+	if n > 1 {
+		await(t, "the file", holds(filepath.Join(dir, "pw"), "one"))
+		src.put(set(2, "two", "a"))
+	}
 	<-hanging
 	src.mu.Lock()
 	src.set, src.err = nil, errDenied

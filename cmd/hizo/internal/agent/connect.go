@@ -100,6 +100,7 @@ func (c *Config) Untrusted() (uids []uint32, err error) {
 // its disk cache while the cluster is unreachable.
 type listeningSource struct {
 	values.Source
+	cluster *client.Client
 	broker  *broker.Broker
 	log     *slog.Logger
 	pending []ConnectConfig // listeners that are not open yet
@@ -122,6 +123,7 @@ func (s *listeningSource) Fetch(ctx context.Context) (*values.Set, error) {
 			Open: c.open, Admit: c.admit, Pass: c.earlierPass(),
 		})
 		if values.IsDenial(err) || client.IsOutage(err) && !values.IsSourceOutage(err) {
+			s.cluster.DiscardToken(err) // if the token was rejected, the next Fetch logs in again
 			return nil, err
 		}
 		if err != nil {

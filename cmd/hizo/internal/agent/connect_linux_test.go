@@ -1,12 +1,22 @@
 package agent
 
 import (
+	"context"
+	"encoding/pem"
 	"errors"
 	"fmt"
+	"log/slog"
+	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
+	"testing/synctest"
+
+	"github.com/hizo/hizo/api/client"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/cmd/hizo/internal/broker"
+	"github.com/hizo/hizo/cmd/hizo/internal/values"
 )
 
 func TestConnectConfigIsChecked(t *testing.T) {
@@ -51,4 +61,41 @@ func TestPlantedFilesAreNotTrusted(t *testing.T) {
 			t.Errorf("%s was opened to everybody", path)
 		}
 	}
+}
+
+// If the token is rejected while a listener waits for its lease, the next fetch logs in again and
+// returns the other values.
+func TestPendingListenerReplacesARejectedToken(t *testing.T) {
+	server := httptest.NewTLSServer(nil) // only for its certificate
+	server.Close()
+	synctest.Test(t, func(t *testing.T) {
+		reason := hizov1.ReasonUnauthenticated
+		cluster, err := client.New(client.Config{
+			Addrs:        []string{"192.0.2.1:1"},
+			CA:           pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: server.Certificate().Raw}),
+			Token:        func(context.Context) (string, error) { return "", &client.Error{Reason: reason} },
+			DiscardToken: func() { reason = hizov1.ReasonTarget },
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer cluster.Close()
+		b := broker.New(broker.Config{Cluster: cluster, Note: t.Logf})
+		defer b.Close(t.Context())
+		a, err := New(Options{
+			Config: configure(t, t.TempDir(), "connect: [{upstream: ml/db, listen: d}]"),
+			Source: newSource(set(1, "one", "a"), nil), Cluster: cluster, Broker: b, Log: slog.New(slog.DiscardHandler),
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+		a.listeners.running = true
+		if _, err = a.source.Fetch(t.Context()); !values.IsDenial(err) {
+			t.Errorf("with the rejected token: %v", err)
+		}
+		_, err = a.source.Fetch(t.Context())
+		if _, partial := errors.AsType[*values.PartialError](err); !partial || !values.IsSourceOutage(err) {
+			t.Errorf("got %T: %v", err, err)
+		}
+	})
 }
