@@ -103,6 +103,17 @@ func withSecretOf(t *testing.T, token, other string) string {
 	return prefix + base64.RawURLEncoding.EncodeToString(append(b, sum[:4]...))
 }
 
+// waitsForNewToken starts the node, checks that it logs why its join token was rejected, and stops it.
+func (n *node) waitsForNewToken(parts ...string) {
+	n.testbed.t.Helper()
+	before := len(n.log())
+	n.start()
+	for _, part := range append(parts, "waiting for a new one") {
+		n.testbed.await("the node says "+part, func() error { return within(n.log()[before:], part) })
+	}
+	n.end(syscall.SIGTERM)
+}
+
 // TestJoinTokens_Slow checks that a join token is valid for only one key, one node name and one
 // cluster. It also checks that the token works only once, and only until it expires.
 func TestJoinTokens_Slow(t *testing.T) {
@@ -122,15 +133,15 @@ func TestJoinTokens_Slow(t *testing.T) {
 
 	l.sub("another cluster's", func(l *testbed) {
 		n4.giveToken(alien)
-		n4.failsToStart("unknown token", "ask for a new one")
+		n4.waitsForNewToken("unknown token", "ask for a new one")
 	})
 	l.sub("another key", func(l *testbed) {
 		n4.giveToken(l.joinToken("n4", strings.Repeat("ab", 32)))
-		n4.failsToStart("token of another key")
+		n4.waitsForNewToken("token of another key")
 	})
 	l.sub("another name", func(l *testbed) {
 		n4.giveToken(l.joinToken("n5", key))
-		n4.failsToStart("token of another node")
+		n4.waitsForNewToken("token of another node")
 	})
 	l.sub("expired", func(l *testbed) {
 		l.await("the token has expired", func() error {
@@ -140,7 +151,7 @@ func TestJoinTokens_Slow(t *testing.T) {
 			return nil
 		})
 		n4.giveToken(short)
-		n4.failsToStart("token has expired")
+		n4.waitsForNewToken("token has expired")
 	})
 	l.sub("mistyped", func(l *testbed) {
 		n4.giveToken(good[:40] + swap(good[40]) + good[41:])
@@ -160,7 +171,7 @@ func TestJoinTokens_Slow(t *testing.T) {
 		if err := os.RemoveAll(n4.path("data")); err != nil {
 			l.t.Fatal(err)
 		}
-		n4.failsToStart("token was used")
+		n4.waitsForNewToken("token was used")
 	})
 	members, err := l.Cluster().Members(l.ctx(), &hizov1.MembersRequest{})
 	if err != nil || len(members.GetMembers()) != 3 {
@@ -174,8 +185,10 @@ func TestJoinTokens_Slow(t *testing.T) {
 		t.Errorf("the value is %q", got)
 	}
 	l.sub("used, with a new token", func(l *testbed) { // follows the advice in the error message
-		n4.giveToken(l.joinToken("n4", key))
+		before := len(n4.log())
 		n4.start()
+		l.await("n4 waits", func() error { return within(n4.log()[before:], "token was used") })
+		n4.giveToken(l.joinToken("n4", key))
 		l.await("n4 has joined again", func() error { return within(l.must("", "cluster", "members"), "n4") })
 		l.must("", "cluster", "approve", "n4", "--fingerprint", key)
 		l.awaitUnsealed(n4)

@@ -239,6 +239,7 @@ func joinCluster(ctx context.Context, cfg *config.Config, log *slog.Logger, node
 		return nil
 	}
 	told, warned := false, ""
+	var rejected [sha256.Size]byte // hash of the last token that the cluster rejected
 	for {
 		token, err := seal.ReadSecretFile(cfg.Join.TokenFile)
 		switch {
@@ -250,6 +251,8 @@ func joinCluster(ctx context.Context, cfg *config.Config, log *slog.Logger, node
 			}
 		case err != nil:
 			return fmt.Errorf("join.token_file: %w", err)
+		case sha256.Sum256(token.Reveal()) == rejected:
+			token.Wipe()
 		default:
 			err := node.Membership().Join(ctx, strings.TrimSpace(string(token.Reveal())))
 			tried := sha256.Sum256(token.Reveal())
@@ -263,10 +266,12 @@ func joinCluster(ctx context.Context, cfg *config.Config, log *slog.Logger, node
 				return nil
 			}
 			if errors.Is(err, cluster.ErrJoinToken) {
-				return err
-			}
-			// Log each error only once per join token, because this loop runs five times a second.
-			if now := string(tried[:]) + err.Error(); now != warned {
+				// A replaced node often still has its predecessor's used token.
+				rejected = tried
+				log.Warn("the join token was rejected; waiting for a new one in the file", "node", cfg.Node,
+					"key_sha256", fp, "token_file", cfg.Join.TokenFile, "error", err)
+			} else if now := string(tried[:]) + err.Error(); now != warned {
+				// Log each error only once per join token, because this loop runs five times a second.
 				warned = now
 				log.Warn("joining failed; trying again, also when the file changes", "token_file",
 					cfg.Join.TokenFile, "error", err)

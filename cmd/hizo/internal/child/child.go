@@ -36,6 +36,9 @@ type Command struct {
 	Files []*os.File // extra open files; the child keeps their descriptor numbers, because Env refers to them
 	// Masks are the values to hide in the command's output. If nil, the output is not intercepted.
 	Masks *mask.Patterns
+	// Last means that no command is started after this one, so this process need not keep the pipes
+	// and sockets that it inherited.
+	Last bool
 }
 
 // Check returns an error if an argument cannot be passed to the command unchanged. That can happen
@@ -50,8 +53,8 @@ func (e *StartError) Unwrap() error { return e.Err }
 
 // Replace replaces this process by the command (exec). It returns only if that fails.
 func (c Command) Replace() error {
-	for _, f := range c.Files {
-		if _, err := unix.FcntlInt(f.Fd(), unix.F_SETFD, 0); err != nil {
+	for _, fd := range c.descriptors() {
+		if _, err := unix.FcntlInt(uintptr(fd), unix.F_SETFD, 0); err != nil {
 			return &StartError{err}
 		}
 	}
@@ -95,7 +98,6 @@ func (s Status) String() string {
 // Child is a running command.
 type Child struct {
 	supervisor *Supervisor
-	process    *os.Process
 	pid        int      // process ID, which is also the process group ID
 	pty        *os.File // master side of the child's PTY, or nil if it has none
 	outputs    outputs
@@ -155,7 +157,6 @@ func (c *Child) watch() {
 		}
 		leader = false
 		disown(c.pid)
-		_ = c.process.Release()
 		c.supervisor.ended(c)
 		close(c.exited)
 		go func() {

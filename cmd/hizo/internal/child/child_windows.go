@@ -32,6 +32,7 @@ type Command struct {
 	Argv  []string
 	Env   []string       // environment; if two names differ only in case, the later entry wins
 	Files []*os.File     // not supported on Windows; must be empty
+	Last  bool           // ignored on this system
 	Masks *mask.Patterns // not supported on Windows; must be nil
 }
 
@@ -224,3 +225,6 @@ func (c *Child) Stop(syscall.Signal, time.Duration) Status {
 	c.Signal(syscall.SIGKILL)
 	return c.Status()
 }
+
+// ReserveDescriptors does nothing on this system.
+func ReserveDescriptors() {}

@@ -55,12 +55,10 @@ func (o *outputs) pipe(to *os.File) (*os.File, error) {
 
 func (o *outputs) start(p *mask.Patterns) {
 	for i, from := range o.from {
-		masker := p.Masker(stream{o, o.to[i]})
 		o.copies.Go(func() {
 			// The copy stops with EIO when the PTY closes, or with EPIPE when our own output is
 			// closed.
-			_, _ = io.Copy(masker, io.TeeReader(from, (*counter)(&o.read)))
-			_ = masker.Close()
+			_ = p.Copy(stream{o, o.to[i]}, io.TeeReader(from, (*counter)(&o.read)))
 			from.Close() // the child gets SIGPIPE if it writes again
 		})
 	}

@@ -57,6 +57,7 @@ func forwardedSignals() []os.Signal {
 // NewSupervisor returns a Supervisor. It catches signals from now on, so that none is lost before
 // the first child has started.
 func NewSupervisor(s Streams) *Supervisor {
+	ReserveDescriptors()
 	k := &Supervisor{streams: s, signals: make(chan os.Signal, 64), over: make(chan struct{})}
 	k.tty = openTerminal(s.In)
 	for _, sig := range []os.Signal{unix.SIGHUP, unix.SIGINT} {
@@ -106,12 +107,6 @@ func (k *Supervisor) Start(cmd Command) (*Child, error) {
 	if c.pty == nil && k.tty != nil && k.tty.inForeground() {
 		attr.Foreground, attr.Ctty = true, k.tty.fd
 	}
-	for _, f := range cmd.Files {
-		for len(files) <= int(f.Fd()) {
-			files = append(files, nil)
-		}
-		files[f.Fd()] = f
-	}
 	if c.pty != nil && k.tty != nil {
 		// Switch our terminal to raw mode before the child writes. Otherwise both the child's PTY
 		// and our terminal would convert line endings.
@@ -125,19 +120,17 @@ func (k *Supervisor) Start(cmd Command) (*Child, error) {
 		// still be forwarded, because the child may install a handler for them.
 		defer signal.Notify(k.signals, inherited...)
 	}
-	// env must not be nil, or the child would inherit this process's environment.
-	env := append([]string{}, cmd.Env...)
-	err := own(func() (int, error) {
+	err := own(func() (_ int, err error) {
 		c.started = time.Now()
-		p, err := os.StartProcess(cmd.Path, cmd.Argv, &os.ProcAttr{Env: env, Files: files, Sys: attr})
-		if err == nil {
-			c.process, c.pid = p, p.Pid
-		}
+		c.pid, err = cmd.start(files, attr)
 		return c.pid, err
 	})
 	if err != nil {
 		c.outputs.close()
 		return nil, &StartError{err}
+	}
+	if cmd.Last {
+		releaseInherited()
 	}
 	k.child = c
 	c.outputs.start(cmd.Masks)

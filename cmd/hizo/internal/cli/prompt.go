@@ -147,6 +147,14 @@ func (s *Session) Confirm(question string, yes bool) error {
 	return nil
 }
 
+// Offer asks a question on the terminal, and reports whether the user typed "y" or "yes".
+func (s *Session) Offer(question string) (bool, error) {
+	fmt.Fprintf(s.Stderr, "%s [y/N] ", Printable(question))
+	line, err := s.Interruptible(func() ([]byte, error) { return bufio.NewReader(s.Stdin).ReadBytes('\n') })
+	reply := string(bytes.ToLower(bytes.TrimSpace(line)))
+	return reply == "y" || reply == "yes", err
+}
+
 // ReadSecretFile reads a credential from a file, or from standard input for "-", without the
 // newline at its end.
 func (s *Session) ReadSecretFile(path, what string) ([]byte, error) {

@@ -3,10 +3,12 @@
 // A Masker searches for all values at once with the Aho-Corasick algorithm. It replaces every byte
 // that is part of a match, so overlapping values are hidden completely. A value may be split across
 // writes. Bytes that could start a value are therefore buffered, without a timeout, until later
-// bytes confirm or rule out the match.
+// bytes confirm or rule out the match. A second search finds values that are wrapped over lines
+// or interrupted by color codes, and long parts of tokens.
 package mask
 
 import (
+	"hash/maphash"
 	"io"
 	"slices"
 	"sync"
@@ -21,10 +23,16 @@ const Replacement = "****"
 // much output is buffered. Longer values are split into several patterns.
 const piece = 4 << 10
 
+// maxPending is the most output, in bytes, that is buffered for an interrupted value.
+const maxPending = 256 << 10
+
 // Patterns are the byte strings to hide. They hold secret values, so call Wipe after use.
 type Patterns struct {
 	nodes []node
 	root  [256]int32
+
+	windows map[uint64]struct{} // hashes of the parts of tokens; see addWindows
+	seed    maphash.Seed
 }
 
 // node is a node of the trie of patterns. Its children form a linked list, because most nodes have
@@ -39,23 +47,32 @@ type node struct {
 
 // New builds the patterns that mask the given values. Besides the exact value, the patterns match
 // its individual lines, its form with CRLF line endings, and its base64, URL, hexadecimal, JSON and
-// Go encodings.
+// Go encodings. The same applies to its Parts.
 func New(values ...[]byte) *Patterns {
-	p := &Patterns{nodes: make([]node, 1)}
+	p := &Patterns{nodes: make([]node, 1), windows: map[uint64]struct{}{}, seed: maphash.MakeSeed()}
 	for _, v := range values {
 		if len(v) == 0 {
 			continue
 		}
-		p.add(v)
-		for _, d := range spelling.Of(v) {
-			if len(d) >= spelling.MinLen {
-				p.add(d)
-			}
-			clear(d)
+		p.addValue(v)
+		for _, part := range Parts(v) {
+			p.addValue(part)
+			clear(part)
 		}
 	}
 	p.link()
 	return p
+}
+
+func (p *Patterns) addValue(v []byte) {
+	p.add(v)
+	p.addWindows(v)
+	for _, d := range spelling.Of(v) {
+		if len(d) >= spelling.MinLen {
+			p.add(d)
+		}
+		clear(d)
+	}
 }
 
 func (p *Patterns) add(pattern []byte) {
@@ -128,6 +145,7 @@ func (p *Patterns) Wipe() {
 	clear(p.nodes[:cap(p.nodes)])
 	p.nodes = make([]node, 1)
 	p.root = [256]int32{}
+	clear(p.windows)
 }
 
 // Masker is an io.WriteCloser that writes to another writer with all patterns replaced. It may be
@@ -139,10 +157,21 @@ type Masker struct {
 	mu      sync.Mutex
 	at      int32
 	pending []byte // buffered bytes that may be the start of a pattern
-	hidden  []bool // whether each pending byte is masked
+	marks   []mark // one for each pending byte
+	written int64  // position of the first pending byte in the stream
 	open    bool   // whether the output currently ends with a Replacement
 	out     []byte
+	brokenSearch
 }
+
+// mark says how a pending byte is written.
+type mark byte
+
+const (
+	visible mark = iota
+	hidden
+	control // part of an escape sequence
+)
 
 // Masker creates a Masker that writes to w.
 func (p *Patterns) Masker(w io.Writer) *Masker { return &Masker{p: p, w: w} }
@@ -155,16 +184,33 @@ func (m *Masker) Write(b []byte) (int, error) {
 	for _, c := range b {
 		m.at = m.p.next(m.at, c)
 		m.pending = append(m.pending, c)
-		m.hidden = append(m.hidden, false)
-		state := &m.p.nodes[m.at]
+		if pos := m.written + int64(len(m.marks)); m.escape.skip(c) {
+			m.marks = append(m.marks, control)
+		} else {
+			m.marks = append(m.marks, visible)
+			m.searchWrapped(c, pos)
+			m.searchWindows(c, pos)
+		}
 		// Mark the bytes of the pattern that ends here as hidden. None of them has been written
 		// yet, because bytes stay buffered as long as they match the start of a pattern.
-		for i := len(m.hidden) - int(state.match); i < len(m.hidden); i++ {
-			m.hidden[i] = true
+		for i := len(m.marks) - int(m.p.nodes[m.at].match); i < len(m.marks); i++ {
+			m.marks[i] = hidden
 		}
-		m.release(len(m.pending) - int(state.depth))
 	}
-	return len(b), m.flush()
+	return len(b), m.releaseDecided(0)
+}
+
+// releaseBelow writes the bytes that are buffered only for interrupted matches of fewer than `least`
+// bytes.
+func (m *Masker) releaseBelow(least int32) error {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.releaseDecided(least)
+}
+
+func (m *Masker) releaseDecided(least int32) error {
+	m.release(min(len(m.pending)-int(m.p.nodes[m.at].depth), int(m.undecided(least)-m.written)))
+	return m.flush()
 }
 
 // Close flushes the buffered bytes. Bytes that match only the beginning of a secret value are
@@ -173,7 +219,7 @@ func (m *Masker) Close() error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.release(len(m.pending))
-	m.at = 0
+	m.at, m.brokenSearch = 0, brokenSearch{}
 	return m.flush()
 }
 
@@ -184,7 +230,9 @@ func (m *Masker) release(n int) {
 	}
 	for i, c := range m.pending[:n] {
 		switch {
-		case !m.hidden[i]:
+		case m.marks[i] == control:
+			m.out = append(m.out, c)
+		case m.marks[i] == visible:
 			m.out = append(m.out, c)
 			m.open = false
 		case !m.open:
@@ -193,9 +241,10 @@ func (m *Masker) release(n int) {
 		}
 	}
 	rest := copy(m.pending, m.pending[n:])
-	copy(m.hidden, m.hidden[n:])
+	copy(m.marks, m.marks[n:])
+	m.written += int64(n)
 	clear(m.pending[rest:])
-	m.pending, m.hidden = m.pending[:rest], m.hidden[:rest]
+	m.pending, m.marks = m.pending[:rest], m.marks[:rest]
 }
 
 func (m *Masker) flush() error {

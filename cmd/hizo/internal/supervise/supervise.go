@@ -151,6 +151,7 @@ func (s *supervision) start(set *values.Set) error {
 		return err
 	}
 	daemon.Log.Flush() // print warnings before the command's output
+	cmd.Last = s.OnChange.Kind != Restart
 	c, err := s.Supervisor.Start(cmd)
 	for _, f := range cmd.Files {
 		f.Close()

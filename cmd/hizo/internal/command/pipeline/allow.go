@@ -1,6 +1,7 @@
 package pipeline
 
 import (
+	"fmt"
 	"strings"
 
 	"github.com/hizo/hizo/api/client"
@@ -11,13 +12,42 @@ import (
 
 type allowCmd struct {
 	pipelineOf
-	User []string `arg:"" name:"who" help:"Users (user/NAME) or single sign-on groups (group/NAME)."`
+	User []string `arg:"" name:"who" help:"Users (user/NAME), single sign-on groups (group/NAME) or workloads (workload/VAULT/NAME)."`
+}
+
+// change allows or disallows the users and groups, and then the workloads.
+func (c *allowCmd) change(s *cli.Session, cl *client.Client, remove bool) (p *hizov1.Pipeline, err error) {
+	var users, workloads []string
+	for _, who := range c.User {
+		if workload, ok := strings.CutPrefix(who, "workload/"+c.Pipeline.Vault+"/"); ok {
+			workloads = append(workloads, workload)
+		} else if strings.HasPrefix(who, "workload/") {
+			return nil, fmt.Errorf("%s: only workloads of the pipeline's vault can run it: write workload/%s/NAME", who,
+				c.Pipeline.Vault)
+		} else {
+			users = append(users, who)
+		}
+	}
+	if len(users) > 0 {
+		p, err = cl.Pipelines().SetUsers(s.Ctx, &hizov1.SetUsersRequest{
+			Vault: c.Pipeline.Vault, Name: c.Pipeline.Name, Users: users, Remove: remove,
+		})
+	}
+	if err != nil || len(workloads) == 0 {
+		return p, err
+	}
+	req := &hizov1.SetIdentitiesRequest{Vault: c.Pipeline.Vault, Name: c.Pipeline.Name, Add: workloads}
+	if remove {
+		req.Add, req.Remove = nil, workloads
+	}
+	if p, err = cl.Pipelines().SetIdentities(s.Ctx, req); err != nil && len(users) > 0 {
+		s.Note("the change was made only for %s", strings.Join(users, ", "))
+	}
+	return p, err
 }
 
 func (c *allowCmd) Run(s *cli.Session, cl *client.Client) error {
-	p, err := cl.Pipelines().SetUsers(s.Ctx, &hizov1.SetUsersRequest{
-		Vault: c.Pipeline.Vault, Name: c.Pipeline.Name, Users: c.User,
-	})
+	p, err := c.change(s, cl, false)
 	if err == nil {
 		s.Note("%s can now use `hizo run --pipeline %s -- COMMAND`. The command can print the values that it gets.",
 			strings.Join(c.User, ", "), c.Pipeline)

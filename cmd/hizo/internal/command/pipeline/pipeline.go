@@ -25,7 +25,7 @@ type Cmd struct {
 	Check     checkCmd     `cmd:"" help:"Show what the next run would get, and why runs were denied. Exits with 2 if a run would be denied."`
 	Delete    deleteCmd    `cmd:"" help:"Delete a pipeline with its variables and keys."`
 	Identity  identityCmd  `cmd:"" help:"Set which workloads run a pipeline."`
-	Allow     allowCmd     `cmd:"" help:"Let users or groups run a pipeline under their own login."`
+	Allow     allowCmd     `cmd:"" help:"Let users, groups or workloads run a pipeline under their own login."`
 	Disallow  disallowCmd  `cmd:"" help:"Stop users or groups from running a pipeline, and revoke the leases of their runs."`
 	Env       envCmd       `cmd:"" help:"Set which variables a run gets."`
 	Set       setCmd       `cmd:"" help:"Set how long \"hizo agent\" can cache the values for use while the cluster is unreachable."`

@@ -8,6 +8,7 @@ import (
 
 	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/name"
 	"github.com/hizo/hizo/cmd/hizo/internal/cli"
 	"github.com/hizo/hizo/cmd/hizo/internal/identities"
 )
@@ -38,7 +39,31 @@ type grantCmd struct{ roleOf }
 
 func (c *grantCmd) Run(s *cli.Session, cl *client.Client) error {
 	r, err := cl.Identities().GrantRole(s.Ctx, c.request())
+	if client.IsReason(err, hizov1.ReasonExists) {
+		s.Note("%s already has this role: nothing was changed", c.Name)
+		r, err = c.held(s, cl)
+	}
 	return c.show(s, r, err)
+}
+
+// held returns the roles that the principal has in the vault, or cluster-wide without a vault.
+func (c *roleOf) held(s *cli.Session, cl *client.Client) (*hizov1.RoleResponse, error) {
+	who, err := name.ParseGrantee(c.Name)
+	if err != nil {
+		return nil, err
+	}
+	l, err := cl.Identities().ListRoles(s.Ctx, &hizov1.ListRolesRequest{Vault: c.Vault})
+	r := &hizov1.RoleResponse{}
+	for _, b := range l.GetBindings() {
+		switch {
+		case b.GetPrincipal() != who.String() || b.GetVault() != c.Vault:
+		case b.GetPath() == "":
+			r.Roles = append(r.Roles, b.GetRole())
+		default:
+			r.WriterPaths = append(r.WriterPaths, b.GetPath())
+		}
+	}
+	return r, err
 }
 
 type revokeCmd struct{ roleOf }

@@ -124,6 +124,9 @@ func (j *runJob) Command(set *values.Set) (child.Command, error) {
 	cmd.Env = values.BypassProxy(cmd.Env, set)
 	if j.masks != nil {
 		cmd.Masks = j.masks.with(set)
+		// HIZO_MASK tells the Python package to mask its process's logs before a tool captures them.
+		cmd.Env = slices.DeleteFunc(cmd.Env, func(entry string) bool { return strings.HasPrefix(entry, "HIZO_MASK=") })
+		cmd.Env = append(cmd.Env, "HIZO_MASK=1")
 	}
 	return cmd, nil
 }

@@ -80,6 +80,7 @@ func (c *Cmd) Run(s *cli.Session) error {
 		return err
 	}
 	launch.HardenProcess()
+	child.ReserveDescriptors()
 	exposed := c.CheckExposure(s, os.Geteuid())
 	if c.Untrusted && exposed != nil {
 		return fmt.Errorf("--untrusted: %w: use `hizo agent` under a user of its own, or log in from a pipe as a user without privileges", exposed)

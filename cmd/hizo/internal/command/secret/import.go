@@ -1,6 +1,7 @@
 package secret
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"maps"
@@ -23,12 +24,16 @@ import (
 // maxImport is the maximum size of an imported file, in bytes.
 const maxImport = 64 << 20
 
+var errSplitNeedsPipeline = errors.New(
+	"--split-urls needs a pipeline that puts the URLs together again: as a SecurityEngineer, import a file with one secret, without --no-pipeline")
+
 type importCmd struct {
 	Where      string           `arg:"" optional:"" name:"vault[/path]" help:"Destination secret. For a file with several secrets, specify a vault or path. For an export of all vaults, specify /. The vault is created if it does not exist."`
 	File       string           `arg:"" optional:"" help:"File to import, or - for standard input. Accepts .env, JSON and YAML files, Kubernetes Secrets, and exports from Hizo, Vault, Doppler, Infisical, AWS Secrets Manager, 1Password, Pulumi or Terraform. If --from is vault, specify the source as MOUNT[/PATH] (default: the destination's name). Omit both arguments to import everything from Vault."`
 	From       string           `enum:"auto,env,json,yaml,vault" default:"auto" help:"Input format (default: detected). Use env, json or yaml for plain names and values. Use vault to read from the Vault or OpenBao server at VAULT_ADDR."`
 	Pipeline   cli.PipelineName `xor:"pipeline" placeholder:"VAULT/NAME" help:"The pipeline that gets the fields as variables (default: the secret's name). It is created if necessary."`
 	NoPipeline bool             `xor:"pipeline" help:"Store the values without adding them to a pipeline."`
+	SplitURLs  bool             `name:"split-urls" help:"Store the user and password of each URL in a secret that can rotate. The pipeline gets the whole URL."`
 	Replace    bool             `help:"Remove fields that are not in the file. An import from a Vault server also overwrites newer values."`
 	DryRun     bool             `help:"Only show what would happen."`
 }
@@ -47,6 +52,7 @@ type importPlan struct {
 	steps  []importStep
 	vaults map[string]bool        // vaults that exist or will be created
 	caller *hizov1.WhoAmIResponse // set by isEngineer
+	split  []secretfile.Secret    // credentials of the split URLs, to be wiped
 }
 
 // isEngineer reports whether the caller has the SecurityEngineer role in a vault. Other callers,
@@ -62,6 +68,9 @@ func (p *importPlan) isEngineer(vault string) (_ bool, err error) {
 }
 
 func (c *importCmd) Run(s *cli.Session, cl *client.Client) error {
+	if c.SplitURLs && (c.From == "vault" || c.NoPipeline) {
+		return errSplitNeedsPipeline
+	}
 	if c.From == "vault" {
 		return c.fromVault(s, cl)
 	}
@@ -78,6 +87,11 @@ func (c *importCmd) Run(s *cli.Session, cl *client.Client) error {
 			"the file has several secrets: leave --pipeline out, and grant them with `hizo pipeline env set`")
 	}
 	plan := &importPlan{s: s, cl: cl, vaults: map[string]bool{}}
+	defer func() {
+		for _, content := range plan.split {
+			wipeFields(content.Fields)
+		}
+	}()
 	planned := map[string]bool{}
 	for _, path := range slices.Sorted(maps.Keys(file.Secrets)) {
 		content := file.Secrets[path]
@@ -91,29 +105,53 @@ func (c *importCmd) Run(s *cli.Session, cl *client.Client) error {
 			return fmt.Errorf("the file names %s twice: remove or rename one of them", secret)
 		}
 		planned[secret.String()] = true
-		before, err := plan.planStore(secret, content, c.Replace)
-		if err != nil {
-			return err
-		}
-		if path != "" || c.NoPipeline {
-			continue
-		}
-		named := c.Pipeline.Name != ""
-		if engineer, err := plan.isEngineer(secret.Vault); err != nil {
-			return err
-		} else if !engineer && !named {
-			s.Note("no pipeline is changed: a SecurityEngineer grants values with `hizo pipeline env set`")
-			continue
-		}
-		if !named && c.Pipeline.UnmarshalText([]byte(secret.String())) != nil {
-			return fmt.Errorf("a pipeline can't have the name %s: name one with --pipeline, or pass --no-pipeline",
-				secret)
-		}
-		if err := plan.planVariables(c.Pipeline, named, secret, content, before); err != nil {
+		if err := c.planSecret(plan, secret, content, path == "" && !c.NoPipeline); err != nil {
 			return err
 		}
 	}
 	return plan.run(c.DryRun)
+}
+
+// planSecret adds the steps that store one secret and, if grant is true, add it to the pipeline.
+func (c *importCmd) planSecret(plan *importPlan, secret cli.SecretName, content secretfile.Secret, grant bool) error {
+	named := c.Pipeline.Name != ""
+	if grant {
+		engineer, err := plan.isEngineer(secret.Vault)
+		if err != nil {
+			return err
+		}
+		if grant = engineer || named; !grant {
+			plan.s.Note("no pipeline is changed: a SecurityEngineer grants values with `hizo pipeline env set`")
+		}
+	}
+	if !grant && c.SplitURLs {
+		return errSplitNeedsPipeline
+	} else if !grant {
+		_, err := plan.planStore(secret, content, c.Replace)
+		return err
+	}
+	if !named && c.Pipeline.UnmarshalText([]byte(secret.String())) != nil {
+		return fmt.Errorf("a pipeline can't have the name %s: name one with --pipeline, or pass --no-pipeline", secret)
+	}
+	composed, err := c.planURLs(plan, secret, content)
+	if err != nil {
+		return err
+	}
+	steps := len(plan.steps)
+	before, err := plan.planStore(secret, content, c.Replace)
+	if err != nil {
+		return err
+	}
+	if len(composed) > 0 && len(content.Fields) == 0 {
+		plan.steps = plan.steps[:steps] // the file has only URLs, and a version needs at least one field
+	}
+	for _, field := range before {
+		if composed[field] != "" && (!c.Replace || len(content.Fields) == 0) {
+			plan.s.Note("warning: %s#%s keeps its old URL, which will not rotate: remove it when nothing else reads it",
+				secret, field)
+		}
+	}
+	return plan.planVariables(c.Pipeline, named, secret, content, composed, before)
 }
 
 func (c *importCmd) read(s *cli.Session) (*secretfile.File, error) {
@@ -236,13 +274,14 @@ func (p *importPlan) planStore(secret cli.SecretName, content secretfile.Secret,
 }
 
 // planVariables adds a step that grants the imported fields to the pipeline as variables. It never
-// changes an existing variable.
+// changes an existing variable, except to replace the reference to a URL by its text in `composed`.
 //
 // The `before` argument lists the fields that the secret had before the import. If the pipeline is
 // in use or already has variables, it may lack some of those fields on purpose. Such a field is
 // granted only if the imported file contains it and the user passed --pipeline.
 func (p *importPlan) planVariables(
-	pipeline cli.PipelineName, named bool, secret cli.SecretName, content secretfile.Secret, before []string,
+	pipeline cli.PipelineName, named bool, secret cli.SecretName, content secretfile.Secret,
+	composed map[string]string, before []string,
 ) error {
 	have, err := p.cl.Pipelines().GetPipeline(p.s.Ctx,
 		&hizov1.GetPipelineRequest{Vault: pipeline.Vault, Name: pipeline.Name})
@@ -271,7 +310,8 @@ func (p *importPlan) planVariables(
 			wide = v.GetReference()
 		}
 	}
-	if len(declared) == 0 && (len(before) == 0 || len(have.GetIdentities())+len(have.GetUsers()) == 0) {
+	if len(declared) == 0 && len(content.Fields) > 0 &&
+		(len(before) == 0 || len(have.GetIdentities())+len(have.GetUsers()) == 0) {
 		v, err := cli.ParsePipelineVariable(prefix + "*")
 		if err != nil {
 			return err
@@ -281,10 +321,17 @@ func (p *importPlan) planVariables(
 			"grant", prefix + "*", "runs of " + pipeline.String() + " get all fields, also those added later",
 		})
 	}
-	for _, field := range content.Names() {
+	for _, field := range variableNames(content, composed) {
 		_, invalid := name.Variable(field)
+		text := cmp.Or(composed[field], prefix+field)
+		grant := func() {
+			req.Set = append(req.Set, &hizov1.PipelineVariable{Name: field, Reference: text})
+			rows = append(rows, []string{"grant", text, "to runs of " + pipeline.String()})
+		}
 		switch old := declared[field]; {
-		case old == prefix+field:
+		case old == text:
+		case composed[field] != "" && (old == prefix+field || old == "" && all):
+			grant()
 		case old != "":
 			p.s.Note("warning: the variable %s of %s stays %s", field, pipeline, old)
 		case invalid != nil:
@@ -294,13 +341,12 @@ func (p *importPlan) planVariables(
 			p.s.Note("warning: runs do not get %s, which controls which code runs: `hizo pipeline env set %s %s=%s --allow-reserved` allows it", field, pipeline, field, prefix+field)
 		case all:
 		case wide != "":
-			p.s.Note("warning: %s is not granted, because it could replace a value of %s: `hizo pipeline env set %s %[1]s=%[4]s` grants it", field, wide, pipeline, prefix+field)
+			p.s.Note("warning: %s is not granted, because it could replace a value of %s: `hizo pipeline env set %s %[1]s=%[4]s` grants it", field, wide, pipeline, text)
 		case !named && slices.Contains(before, field):
 			p.s.Note("warning: %s still has no variable %s: pass --pipeline %[1]s to grant all names of the file",
 				pipeline, field)
 		default:
-			req.Set = append(req.Set, &hizov1.PipelineVariable{Name: field, Reference: prefix + field})
-			rows = append(rows, []string{"grant", prefix + field, "to runs of " + pipeline.String()})
+			grant()
 		}
 	}
 	if len(rows) > 0 {

@@ -3,6 +3,7 @@ package secret
 import (
 	"errors"
 	"fmt"
+	"regexp"
 	"strconv"
 	"strings"
 
@@ -97,6 +98,10 @@ func readFields(s *cli.Session, args []string) (map[string][]byte, error) {
 	return fields, nil
 }
 
+// publicField matches the names of fields that say where and as whom to log in. Their values need
+// no protection from the shell's history.
+var publicField = regexp.MustCompile(`(?i)^(\w+_|pg)?(user(name)?|host(name)?|port|database|dbname|region)$`)
+
 func fieldValue(s *cli.Session, field, source string, given bool) ([]byte, error) {
 	switch {
 	case !given:
@@ -133,6 +138,9 @@ func fieldValue(s *cli.Session, field, source string, given bool) ([]byte, error
 		return value, nil
 	case source == "":
 		return nil, nil
+	}
+	if publicField.MatchString(field) {
+		return []byte(source), nil
 	}
 	s.Note("warning: the value of %s is now in your shell's history and was in the process list: %s=- and %s=@FILE avoid that", field, field, field)
 	return []byte(source), nil

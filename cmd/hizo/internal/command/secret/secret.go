@@ -34,26 +34,59 @@ type Cmd struct {
 }
 
 type listCmd struct {
-	Where cli.VaultPrefix `arg:"" name:"vault[/prefix]" help:"The vault and an optional path prefix."`
+	Where cli.VaultPrefix `arg:"" optional:"" name:"vault[/prefix]" help:"The vault and an optional path prefix (default: all of your vaults)."`
 	Limit int             `default:"0" help:"Maximum number of results; 0 shows all."`
 }
 
-func (c *listCmd) Run(s *cli.Session, cl *client.Client) error {
-	all := &hizov1.ListSecretsResponse{}
-	after := ""
-	for {
+// list appends the secrets of a vault to all, up to the limit. Without a vault argument, their paths
+// start with the vault's name.
+func (c *listCmd) list(s *cli.Session, cl *client.Client, vault string, all *hizov1.ListSecretsResponse) error {
+	for after := ""; ; {
 		page, err := cl.Secrets().List(s.Ctx, &hizov1.ListSecretsRequest{
-			Vault: c.Where.Vault, Prefix: c.Where.Prefix, After: after, Limit: cli.PageSize(c.Limit, len(all.Items)),
+			Vault: vault, Prefix: c.Where.Prefix, After: after, Limit: cli.PageSize(c.Limit, len(all.Items)),
 		})
 		if err != nil {
 			return err
 		}
-		all.Items = append(all.Items, page.GetItems()...)
+		for _, item := range page.GetItems() {
+			if after = item.GetPath(); c.Where.Vault == "" {
+				item.Path = vault + "/" + after
+			}
+			all.Items = append(all.Items, item)
+		}
 		all.More = page.GetMore()
 		if !page.GetMore() || len(page.GetItems()) == 0 || c.Limit > 0 && len(all.Items) >= c.Limit {
+			return nil
+		}
+	}
+}
+
+// listAll appends the secrets of all vaults that the caller can list.
+func (c *listCmd) listAll(s *cli.Session, cl *client.Client, all *hizov1.ListSecretsResponse) error {
+	vaults, err := cl.Vaults().ListVaults(s.Ctx, &hizov1.ListVaultsRequest{})
+	for _, v := range vaults.GetVaults() {
+		if c.Limit > 0 && len(all.Items) >= c.Limit {
+			all.More = true
 			break
 		}
-		after = page.GetItems()[len(page.GetItems())-1].GetPath()
+		if err := c.list(s, cl, v.GetName(), all); client.IsReason(err, hizov1.ReasonPermissionDenied) {
+			s.Note("warning: the vault %s is left out, because you cannot list all of it", v.GetName())
+		} else if err != nil {
+			return err
+		}
+	}
+	return err
+}
+
+func (c *listCmd) Run(s *cli.Session, cl *client.Client) (err error) {
+	all := &hizov1.ListSecretsResponse{}
+	if c.Where.Vault == "" {
+		err = c.listAll(s, cl, all)
+	} else {
+		err = c.list(s, cl, c.Where.Vault, all)
+	}
+	if err != nil {
+		return err
 	}
 	t := cli.Table{Head: []string{"PATH", "CURRENT", "UPDATED"}}
 	for _, i := range all.GetItems() {
