@@ -91,6 +91,16 @@ func testTerminal(t *testing.T, c *apitest.Cluster) {
 	asEngineer := append(base[:2:2], "HIZO_TOKEN_FILE="+write("engineer", c.Engineer.Token))
 	masked := []string{"run", "--mask", "--env", "PW=hizo://terminal/db/main#password", "--"}
 
+	t.Run("import offers to split a URL", func(t *testing.T) {
+		file := write("url.env", "DB=postgres://app:s3cret@db/iris\n")
+		for reply, split := range map[string]bool{"y": true, "n": false} {
+			cmd := hizoIn(t, asEngineer, "secret", "import", "terminal/"+reply, file)
+			out, code := onTerminal(t, cmd, "[y/N]", reply+"\r")
+			if code != 0 || strings.Contains(out, "/db#password") != split || strings.Contains(out, "s3cret") {
+				t.Errorf("after %q: code %d, output %q", reply, code, out)
+			}
+		}
+	})
 	t.Run("masked child keeps its terminal", func(t *testing.T) {
 		script := `test -t 0 && test -t 1 && test -t 2 && echo tty; stty size; echo "pw $PW"; echo "err $PW" >&2; read x; echo "got $x"; exit 9`
 		out, code := onTerminal(t, hizoIn(t, asTrain, append(masked, "sh", "-c", script)...), "err ****", "typed\r")
