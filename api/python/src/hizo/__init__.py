@@ -4,8 +4,10 @@ The functions use the default client, whose settings come from the environment o
 The methods of Client with the same names describe arguments, results and errors in full.
 """
 
+import os as _os
 from typing import Any
 
+from . import _fork
 from ._client import Client, FilePath, configure, default_client
 from ._errors import Denied, Error, Invalid, MissingField, NotFound, Unavailable
 from ._follow import Follower
@@ -26,12 +28,15 @@ __all__ = [
     "Unavailable",
     "available",
     "configure",
+    "dask_setup",
+    "decrypt",
     "default_client",
     "env",
     "fields",
     "follow",
     "get",
     "load_env",
+    "mask",
     "variables",
 ]
 
@@ -42,6 +47,14 @@ def get(reference: str) -> Secret:
     Raises Denied, NotFound, Unavailable or Invalid. See Client.get.
     """
     return default_client().get(reference)
+
+
+def decrypt(name: str, text: str) -> Secret:
+    """Returns the value of the encrypted variable with this name and text ("hizo:v1:...").
+
+    Raises Denied, Unavailable or Invalid. See Client.decrypt.
+    """
+    return default_client().decrypt(name, text)
 
 
 def fields(secret: str) -> Fields:
@@ -92,8 +105,33 @@ def follow(reference: str) -> Follower:
     return default_client().follow(reference)
 
 
+def mask() -> None:
+    """Replaces known values with **** in logging, sys.stdout and sys.stderr. It is idempotent.
+
+    The mask stays in front of streams and log handlers that a tool installs later. Known values are
+    the variables served at HIZO_AGENT now, and the last 1,024 values that this process revealed,
+    before or after the call. Their common encodings and the secret parts of JSON values and URLs
+    are masked too. If HIZO_AGENT does not respond within 3 seconds, it warns and masks the rest.
+
+    It misses values below 4 characters, writes to file descriptors, and the start of a value that
+    is split across writes. `import hizo` calls it if HIZO_MASK is 1, as under `hizo run --mask`.
+    """
+    with _fork.importing:
+        from ._mask import install
+    install()
+
+
+def dask_setup(worker: object) -> None:
+    """Calls env(), and raises its errors. Dask calls this for `dask worker --preload hizo`."""
+    env()
+
+
 def load_ipython_extension(shell: Any) -> None:
     """Registers the line magic %hizo. IPython calls this for `%load_ext hizo`."""
     from ._notebook import magic
 
     shell.register_magic_function(magic, "line", "hizo")
+
+
+if _os.environ.get("HIZO_MASK") == "1":
+    mask()

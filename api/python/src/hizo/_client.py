@@ -5,17 +5,17 @@ from __future__ import annotations
 import functools
 import os
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 from . import _fork
 from ._errors import Invalid
 from ._follow import Follower
 from ._reference import parse, parse_field
-from ._secret import Fields, Secret
+from ._secret import Fields, Origin, Secret
 
 if TYPE_CHECKING:
     from ._tracker import Trackers
-    from ._transport import Transport
+    from ._transport import Subscription, Transport
 
 FilePath = str | os.PathLike[str]
 
@@ -73,7 +73,28 @@ class Client:
             NotFound: The secret, version or field does not exist.
             Denied, Unavailable: See Client.
         """
-        return self._transport().get([parse_field(reference)])[0]
+        return self._referenced(self._transport().get([parse_field(reference)])[0], reference)
+
+    def _referenced(self, secret: Secret, reference: str) -> Secret:
+        reference = "hizo://" + reference.removeprefix("hizo://")
+        return secret._bound(Origin(self, "get", reference), reference=reference)
+
+    def decrypt(self, name: str, text: str) -> Secret:
+        """Returns the value of an encrypted variable.
+
+        Args:
+            name: The name that was given to `hizo pipeline encrypt --name`.
+            text: The output of that command, "hizo:v1:...".
+
+        Raises:
+            Invalid: An argument is malformed, or text is for another name or pipeline.
+            Denied, Unavailable: See Client.
+        """
+        # The error repeats no argument, because either may be a value that was passed by mistake.
+        if not (name.isascii() and name.isidentifier() and text.strip().startswith("hizo:v1:")):
+            next_step = "pass the variable's name, and the output of `hizo pipeline encrypt`"
+            raise Invalid("INVALID", "this is not an encrypted variable", next_step)
+        return self._resolve({name: text.strip()})[name]
 
     def fields(self, secret: str) -> Fields:
         """Returns all granted fields of one version, so that a user name matches its password.
@@ -89,7 +110,7 @@ class Client:
         name, field, version = parse(secret)
         if field:
             raise Invalid("INVALID", "the reference names a field", "leave #FIELD out, or use hizo.get()")
-        return self._transport().fields(name, version)
+        return self._transport().fields(name, version)._bound(self, version)
 
     def available(self) -> dict[str, int]:
         """Returns the current version of each secret that the caller is granted, by "VAULT/PATH".
@@ -110,7 +131,8 @@ class Client:
                 is not set. This applies only without an agent.
             Denied, Unavailable: See Client.
         """
-        return self._transport().variables()
+        origin = Origin(self, "variables")
+        return {name: secret._bound(origin, name) for name, secret in self._transport().variables().items()}
 
     def env(self) -> dict[str, Secret]:
         """Sets variables() in os.environ, all or none, and returns them.
@@ -135,9 +157,30 @@ class Client:
             NotFound: A referenced secret, version or field does not exist.
             Denied, Unavailable: See Client.
         """
+        return _export(self._read_env(path))
+
+    def _read_env(self, path: FilePath) -> dict[str, Secret]:
         with _fork.importing:
             from . import _dotenv
-        return _export(_dotenv.load(path, self._resolve))
+        origin = Origin(self, "_read_env", os.path.abspath(path))
+        return {name: v if v._origin else v._bound(origin, name) for name, v in _dotenv.load(path, self._resolve).items()}
+
+    def _environ(self, name: str) -> dict[str, Secret]:
+        return {name: self._setting(name, os.environ[name])} if name in os.environ else {}
+
+    def _setting(self, field: str, text: str) -> Secret:
+        """Returns the Secret for the text of a pydantic field: a reference, an encrypted variable or a value."""
+        if text.startswith(("<secret ", "${hizo")):
+            raise Invalid("INVALID", f"{field} holds a name in place of a value", "write hizo://VAULT/PATH#FIELD")
+        # pydantic does not say which variable it read. A short text could equal an unrelated one.
+        names = [name for name, value in os.environ.items() if value == text]
+        names = [name for name in names if name.upper().endswith(field.upper())] or (names if len(text) >= 12 else [])
+        name = names[0] if names else field.upper()
+        if text.startswith("hizo:v1:") or any(f"hizo{kind}://" in text for kind in ("", "-lease", "-connect")):
+            secret = self._resolve({name: text})[name]
+        else:
+            secret = Secret(name, 0, text.encode(errors="surrogateescape"))
+        return secret._bound(Origin(self, "_environ", name), name) if names and not secret._origin else secret
 
     def _set_env(self, texts: Mapping[str, str]) -> dict[str, Secret]:
         return _export(self._resolve(texts))
@@ -147,9 +190,12 @@ class Client:
             from . import _composition
         wanted = {found: parse_field(found) for text in texts.values() for found in _composition.references(text)}
         values = dict(zip(wanted, self._transport().get(list(wanted.values())), strict=True)) if wanted else {}
+        values = {reference: self._referenced(secret, reference) for reference, secret in values.items()}
         variables = {name: _composition.fill(name, text, values.__getitem__) for name, text in texts.items()}
         if encrypted := {name: text for name, text in texts.items() if text.startswith("hizo:v1:")}:
-            variables |= self._transport().decrypt(encrypted)
+            decrypted = self._transport().decrypt(encrypted)
+            for name, text in encrypted.items():
+                variables[name] = decrypted[name]._bound(Origin(self, "decrypt", name, text), reference=text)
         return variables
 
     def follow(self, reference: str) -> Follower:
@@ -195,7 +241,8 @@ class Client:
     def _new_trackers(self) -> Trackers:
         with _fork.importing:
             from ._tracker import Trackers
-        trackers = Trackers(self._transport().subscribe)
+        subscribe = self._transport().subscribe
+        trackers = Trackers(lambda secret: cast("Subscription", _Bound(self, subscribe(secret))))
         self._follows = True
         return trackers
 
@@ -228,6 +275,23 @@ class Client:
         return Direct(kind(addrs, os.path.abspath(setting("cacert")), token_file, setting("pipeline"), self._timeout))
 
 
+class _Bound:
+    """A Subscription whose Fields can be pickled."""
+
+    def __init__(self, client: Client, subscription: Subscription) -> None:
+        self._client = client
+        self._subscription = subscription
+
+    def start(self) -> Fields:
+        return self._subscription.start()._bound(self._client)
+
+    def fetch(self, fresh: bool) -> Fields:
+        return self._subscription.fetch(fresh)._bound(self._client)
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._subscription, name)
+
+
 def _export(variables: dict[str, Secret]) -> dict[str, Secret]:
     for name, value in variables.items():
         if b"\0" in value.reveal_bytes():
@@ -237,6 +301,7 @@ def _export(variables: dict[str, Secret]) -> dict[str, Secret]:
 
 
 _default = Client()
+Secret._from_setting = lambda field, text: _default._setting(field, text)
 
 
 def default_client() -> Client:

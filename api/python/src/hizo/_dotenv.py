@@ -11,7 +11,7 @@ from collections.abc import Callable, Mapping
 from typing import NamedTuple
 
 from ._errors import Invalid
-from ._secret import Secret
+from ._secret import Plain, Secret
 
 _MAX_EXPANDED = 4 << 20  # characters in all values
 _MAX_NESTING = 8
@@ -147,7 +147,7 @@ def load(path: str | os.PathLike[str], fetch: Callable[[Mapping[str, str]], dict
             return _UNRESOLVED if wanted else v.value
         _check(second, v)
         if not wanted and v.name not in variables:
-            variables[v.name] = Secret(v.name, 0, v.value.encode(errors="surrogateescape"))
+            variables[v.name] = Plain(v.name, 0, v.value.encode(errors="surrogateescape"))
         elif v != final:
             what = f"{v.name} has a reference and also expands a value from the cluster"
             raise second.mistake(what, "write both as references in braces, or both as ${NAME}")
@@ -156,7 +156,7 @@ def load(path: str | os.PathLike[str], fetch: Callable[[Mapping[str, str]], dict
     second = Parser(path, env)
     second.parse(text, compute)
     for reason, places in second.warnings.items():
-        warnings.warn(f"{path}: {', '.join(places)}: {reason}", stacklevel=3)
+        warnings.warn(f"{path}: {', '.join(places)}: {reason}", stacklevel=4)
     return {name: variables[name] for name in last}
 
 

@@ -16,7 +16,7 @@ import hizo
 
 from ._client import FilePath
 
-__all__ = ["Client", "Follower", "available", "env", "fields", "follow", "get", "load_env", "variables"]
+__all__ = ["Client", "Follower", "available", "decrypt", "env", "fields", "follow", "get", "load_env", "variables"]
 
 _CHECK_EVERY = 0.5  # seconds; no callback reports a denial or close()
 
@@ -108,6 +108,10 @@ class Client:
         """Returns one value, such as "ml/db#password". Raises like hizo.Client.get."""
         return await asyncio.to_thread(self.sync.get, reference)
 
+    async def decrypt(self, name: str, text: str) -> hizo.Secret:
+        """Returns the value of an encrypted variable. Raises like hizo.Client.decrypt."""
+        return await asyncio.to_thread(self.sync.decrypt, name, text)
+
     async def fields(self, secret: str) -> hizo.Fields:
         """Returns all granted fields of one version. Raises like hizo.Client.fields."""
         return await asyncio.to_thread(self.sync.fields, secret)
@@ -146,6 +150,7 @@ class Client:
 
 _default = Client()
 get = _default.get
+decrypt = _default.decrypt
 fields = _default.fields
 available = _default.available
 variables = _default.variables

@@ -7,6 +7,19 @@ from pydantic_settings import BaseSettings, EnvSettingsSource
 import hizo
 
 
+class _Text(str):
+    """A value as text. A field of type hizo.Secret takes the Secret instead, and so keeps its reference."""
+
+    _hizo_secret: hizo.Secret
+
+    @classmethod
+    def of(cls, secret: hizo.Secret) -> "_Text":
+        # Decoded like os.environ, so that a binary field does no harm unless a setting needs it.
+        text = cls(secret.reveal_bytes().decode(errors="surrogateescape"))
+        text._hizo_secret = secret
+        return text
+
+
 class HizoSettingsSource(EnvSettingsSource):
     """Fills settings from one version of a secret, or from the pipeline's variables.
 
@@ -36,8 +49,4 @@ class HizoSettingsSource(EnvSettingsSource):
 
     def _load_env_vars(self) -> Mapping[str, str]:
         values = self._client.variables() if self._secret is None else self._client.fields(self._secret)
-        # Decoded like os.environ, so that a binary field does no harm unless a setting needs it.
-        return {
-            name if self.case_sensitive else name.lower(): value.reveal_bytes().decode(errors="surrogateescape")
-            for name, value in values.items()
-        }
+        return {name if self.case_sensitive else name.lower(): _Text.of(value) for name, value in values.items()}

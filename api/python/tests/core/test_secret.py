@@ -24,8 +24,8 @@ def test_it_does_not_format(accident):
 
 
 @pytest.mark.parametrize("protocol", [0, pickle.HIGHEST_PROTOCOL])
-def test_it_does_not_pickle(protocol):
-    with pytest.raises(TypeError, match="pass its name"):
+def test_it_does_not_pickle_without_a_reference(protocol):
+    with pytest.raises(TypeError, match="no reference"):
         pickle.dumps(FIELDS, protocol)
 
 

@@ -1,0 +1,82 @@
+"""hizo.mask() changes the whole process, so each test starts one."""
+
+import subprocess
+import sys
+
+import pytest
+
+import hizo
+from harness import PATIENCE, run
+
+START = """
+import base64, contextlib, io, json, logging, sys, textwrap, urllib.parse
+import hizo, hizo.testing
+key, password = "sk-" + "".join(f"{i:03}Zq" for i in range(30)), "CANARY p@ss/'x"
+url = f"postgres://app:{urllib.parse.quote('CANARY@url', safe='')}@db/iris?sslmode=require&token=CANARYquery"
+account = json.dumps({"type": "service_account", "private_key": "CANARYline1\\nCANARYline2\\n"})
+with hizo.testing.Fake({"ml/a": {"key": key, "password": password, "url": url, "account": account}}):
+    fields = hizo.fields("ml/a")
+fields["key"].reveal()
+hizo.mask()
+hizo.mask()
+for secret in fields.values():
+    secret.reveal()
+"""
+
+
+def output(code):
+    done = subprocess.run([sys.executable, "-"], input=START + code, text=True, capture_output=True, timeout=PATIENCE)
+    return done.stdout + done.stderr
+
+
+@pytest.mark.parametrize(
+    ("code", "expected"),
+    [
+        ("print('a', key, 'b', password, 'c', file=sys.stderr)", "a **** b **** c\n"),
+        ("print([password, password.encode()], json.dumps(password))", '["****", b"****"] "****"\n'),
+        ("print(urllib.parse.quote(password), base64.b64encode(password.encode()).decode())", "**** ****\n"),
+        ("print(textwrap.fill(key, 100, subsequent_indent='  '), 'end')", "****\n   end\n"),
+        ("print(password[:3] + '\\x1b[1m' + password[3:])", "****\x1b[1m\n"),
+        ("print(urllib.parse.urlsplit(url).password, '- CANARY@url - CANARYquery iris')", "**** - **** - **** iris\n"),
+        ("print(json.loads(account))", "{'type': 'service_account', 'private_key': '****'}\n"),
+        ("sys.stdout.buffer.write(password.encode() + b'.')", "****."),
+        ("sys.stdout.writelines([password[:3], password[3:], '.'])", "CAN****."),
+        ("print(isinstance(sys.stdout, io.TextIOWrapper), sys.stdout.fileno(), sys.stdout.write(''))", "True 1 0\n"),
+    ],
+)
+def test_streams(code, expected):
+    assert output(code) == expected
+
+
+def test_it_is_in_front_of_tools_that_capture_output():
+    code = """
+log = io.StringIO()
+with contextlib.redirect_stdout(log):
+    print(password)
+write = sys.stdout.write
+sys.stdout.write = lambda text: log.write(text)
+print(password)
+sys.stdout.write = write
+logging.basicConfig(stream=log, format="%(message)s %(more)s")
+logging.getLogger("a.b").warning("%s %d", {"key": key}, 1, extra={"more": password})
+try:
+    raise ValueError(password)
+except ValueError:
+    logging.exception(f"failed with {password}", extra={"more": 2})
+sys.__stdout__.write(log.getvalue())
+raise ValueError(password)
+"""
+    text = output(code)
+    assert text.startswith("****\n****\n{'key': '****'} 1 ****\nfailed with **** 2\n")
+    assert text.count("ValueError: ****") == 2
+    assert "CANARY" not in text
+
+
+def test_import_masks_the_variables_of_the_agent(cluster, secret, tmp_path):
+    cluster.put(secret, password="hunter2")
+    (tmp_path / ".env").write_text("DEBUG=true")
+    code = f"import hizo; hizo.load_env('{tmp_path}/.env'); print('hunter2 true')"
+    with cluster.job(f"PASSWORD=hizo://{secret}#password").agent(pipeline=True) as agent:
+        with hizo.Client(agent=agent.socket) as client:
+            client.variables()  # waits for the agent's start
+        assert run(sys.executable, "-c", code, env=agent.env | {"HIZO_MASK": "1"}) == "**** true"
