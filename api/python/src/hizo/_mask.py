@@ -76,15 +76,16 @@ def _patterns_of(value: bytes) -> set[str]:
 
 
 class _Known:
-    """The patterns of the revealed values. It takes no lock, so signal handlers and forks are safe."""
+    """The patterns of the known values. It takes no lock, so signal handlers and forks are safe."""
 
     def __init__(self) -> None:
+        self.variables: dict[bytes, None] = {}  # they stay in the environment, so they never expire
         self._state: tuple[dict[bytes, set[str]], list[str], int] = {}, [], 0
 
     def patterns(self) -> tuple[list[str], int]:
         """Returns the patterns, and the length of the longest."""
         by_value, patterns, longest = self._state
-        if by_value.keys() != (values := revealed.copy()).keys():
+        if by_value.keys() != (values := revealed | self.variables).keys():
             by_value = {value: by_value.get(value) or _patterns_of(value) for value in values}
             patterns = list(set().union(*by_value.values()))
             longest = max(map(len, patterns), default=0)
@@ -251,7 +252,7 @@ def install() -> None:
         try:
             with Client(agent=agent, timeout=_AGENT_TIMEOUT) as client:
                 for secret in client.variables().values():
-                    secret.reveal_bytes()
+                    _known.variables[secret.reveal_bytes()] = None
         except NotFound:
             pass  # there are no variables
         except Error as error:

@@ -35,7 +35,7 @@ def output(code):
         ("print('a', key, 'b', password, 'c', file=sys.stderr)", "a **** b **** c\n"),
         ("print([password, password.encode()], json.dumps(password))", '["****", b"****"] "****"\n'),
         ("print(urllib.parse.quote(password), base64.b64encode(password.encode()).decode())", "**** ****\n"),
-        ("print(textwrap.fill(key, 100, subsequent_indent='  '), 'end')", "****\n   end\n"),
+        ("print(textwrap.fill(key, 100, subsequent_indent='  ', break_on_hyphens=False), 'end')", "****\n   end\n"),
         ("print(password[:3] + '\\x1b[1m' + password[3:])", "****\x1b[1m\n"),
         ("print(urllib.parse.urlsplit(url).password, '- CANARY@url - CANARYquery iris')", "**** - **** - **** iris\n"),
         ("print(json.loads(account))", "{'type': 'service_account', 'private_key': '****'}\n"),
@@ -75,7 +75,8 @@ raise ValueError(password)
 def test_import_masks_the_variables_of_the_agent(cluster, secret, tmp_path):
     cluster.put(secret, password="hunter2")
     (tmp_path / ".env").write_text("DEBUG=true")
-    code = f"import hizo; hizo.load_env('{tmp_path}/.env'); print('hunter2 true')"
+    others = "[hizo.Secret('N', 0, b'%d' % i).reveal() for i in range(1100)]"  # more than it remembers
+    code = f"import hizo; hizo.load_env('{tmp_path}/.env'); {others}; print('hunter2 true')"
     with cluster.job(f"PASSWORD=hizo://{secret}#password").agent(pipeline=True) as agent:
         with hizo.Client(agent=agent.socket) as client:
             client.variables()  # waits for the agent's start
