@@ -18,10 +18,11 @@ from urllib.parse import quote, quote_plus, unquote
 
 from ._client import Client
 from ._errors import Error, NotFound
-from ._secret import revealed
+from ._secret import on_reveal
 
 _REPLACEMENT = "****"
 _MIN_LENGTH = 4  # characters; shorter values would match ordinary text
+_MAX_REVEALED = 1024
 _AGENT_TIMEOUT = 3  # seconds
 # What a terminal layout puts inside a value: color codes, white space and the borders of boxes.
 _LAYOUT = re.compile(r"(?:\x1b\[[0-?]*[ -/]*[@-~]|[\s\u2500-\u257f])+")
@@ -80,12 +81,20 @@ class _Known:
 
     def __init__(self) -> None:
         self.variables: dict[bytes, None] = {}  # they stay in the environment, so they never expire
+        self._revealed: dict[bytes, None] = {}  # oldest first
         self._state: tuple[dict[bytes, set[str]], list[str], int] = {}, [], 0
+
+    def add(self, value: bytes) -> None:
+        """Adds a value that left a Secret, and forgets the oldest ones beyond the limit."""
+        if value not in self._revealed:
+            self._revealed[value] = None
+            for old in list(self._revealed)[:-_MAX_REVEALED]:
+                self._revealed.pop(old, None)
 
     def patterns(self) -> tuple[list[str], int]:
         """Returns the patterns, and the length of the longest."""
         by_value, patterns, longest = self._state
-        if by_value.keys() != (values := revealed | self.variables).keys():
+        if by_value.keys() != (values := self._revealed | self.variables).keys():
             by_value = {value: by_value.get(value) or _patterns_of(value) for value in values}
             patterns = list(set().union(*by_value.values()))
             longest = max(map(len, patterns), default=0)
@@ -248,6 +257,7 @@ def install() -> None:
         sys.__class__ = _Sys
         sys.stdout, sys.stderr = sys.stdout, sys.stderr
         _mask_logging()
+        on_reveal.append(_known.add)
     if agent := os.environ.get("HIZO_AGENT"):
         try:
             with Client(agent=agent, timeout=_AGENT_TIMEOUT) as client:

@@ -8,17 +8,8 @@ from typing import Any, ClassVar, NoReturn
 
 from ._errors import Invalid, MissingField
 
-_MAX_REVEALED = 1024
-# The latest values that left a Secret, oldest first. Only these can reach the output, so mask() looks for them.
-revealed: dict[bytes, None] = {}
-
-
-def remember(value: bytes) -> None:
-    """Adds a value to `revealed`."""
-    if value not in revealed:
-        revealed[value] = None
-        for old in list(revealed)[:-_MAX_REVEALED]:
-            revealed.pop(old, None)
+# Functions that are told each value that leaves a Secret. There are none until mask() is called.
+on_reveal: list[Callable[[bytes], None]] = []
 
 
 class Origin:
@@ -102,8 +93,10 @@ class Secret:
 
     def reveal_bytes(self) -> bytes:
         """Returns the value as it is stored."""
-        remember(self._load())
-        return self._load()
+        value = self._load()
+        for observer in on_reveal:
+            observer(value)
+        return value
 
     def __repr__(self) -> str:
         return f"<secret {self.name}@{self._version}>" if self._version else f"<secret {self.name}>"

@@ -16,7 +16,7 @@ url = f"postgres://app:{urllib.parse.quote('CANARY@url', safe='')}@db/iris?sslmo
 account = json.dumps({"type": "service_account", "private_key": "CANARYline1\\nCANARYline2\\n"})
 with hizo.testing.Fake({"ml/a": {"key": key, "password": password, "url": url, "account": account}}):
     fields = hizo.fields("ml/a")
-fields["key"].reveal()
+hizo.Secret("N", 0, b"revealed earlier").reveal()
 hizo.mask()
 hizo.mask()
 for secret in fields.values():
@@ -46,6 +46,10 @@ def output(code):
 )
 def test_streams(code, expected):
     assert output(code) == expected
+
+
+def test_no_value_is_kept_before_masking_starts():
+    assert output("print('revealed earlier')") == "revealed earlier\n"
 
 
 def test_it_is_in_front_of_tools_that_capture_output():
