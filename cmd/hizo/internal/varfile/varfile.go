@@ -7,6 +7,7 @@
 //	YAML, JSON    NAME: hizo:v1:…                  the innermost key, in a list as well
 //	              name: NAME, value: hizo:v1:…     in one mapping, as Kubernetes has it
 //	              - NAME=hizo:v1:…                 in a list, as Compose has it
+//	any text      a word near the ciphertext
 package varfile
 
 import (
@@ -17,7 +18,6 @@ import (
 	"strings"
 
 	"github.com/hizo/hizo/api/encryptedvar"
-	"github.com/hizo/hizo/api/name"
 )
 
 // MaxFile is the maximum size of a file, in bytes.
@@ -31,11 +31,12 @@ const (
 	Dotenv Format = "dotenv"
 	YAML   Format = "yaml"
 	JSON   Format = "json"
+	Text   Format = "text"
 )
 
 // Value is an encrypted variable in a file.
 type Value struct {
-	Name      string
+	Names     []string // possible names of the variable, the most likely first; only decryption can tell
 	Encrypted *encryptedvar.Variable
 	Line      int
 
@@ -52,20 +53,20 @@ type Error struct {
 func (e *Error) Error() string { return fmt.Sprintf("line %d: %s", e.Line, e.Reason) }
 
 // ErrFormat means that the format of a file is unknown.
-var ErrFormat = errors.New("the file's name does not show its format: pass --as dotenv, yaml or json")
+var ErrFormat = errors.New("unknown format: pass --as dotenv, yaml, json or text")
 
-// FormatOf infers the format of a file from its name.
-func FormatOf(path string) (Format, error) {
+// FormatOf infers the format of a file from its name. The default is Text.
+func FormatOf(path string) Format {
 	base := strings.ToLower(filepath.Base(path))
 	switch ext := filepath.Ext(base); {
 	case ext == ".yaml", ext == ".yml":
-		return YAML, nil
+		return YAML
 	case ext == ".json":
-		return JSON, nil
+		return JSON
 	case ext == ".env", base == "env", base == "dotenv", strings.HasPrefix(base, ".env."):
-		return Dotenv, nil
+		return Dotenv
 	}
-	return "", ErrFormat
+	return Text
 }
 
 // Find returns the encrypted variables of a file, in the order of the file.
@@ -82,8 +83,12 @@ func Find(format Format, text []byte) ([]Value, error) {
 		err = f.yaml()
 	case JSON:
 		err = f.json()
+	case Text:
 	default:
 		err = ErrFormat
+	}
+	if err == nil {
+		err = f.rest()
 	}
 	if err != nil {
 		return nil, err
@@ -123,6 +128,9 @@ type entry struct {
 func (f *finder) add(e entry) error {
 	value, variable := e.value, e.key
 	if n, rest, ok := strings.Cut(value, "="); ok && encryptedvar.Is(rest) {
+		if word.FindString(n) != n || strings.Contains(rest, " ") {
+			return nil // part of a longer text, which finder.rest searches
+		}
 		variable, value = n, rest
 	}
 	if !encryptedvar.Is(value) {
@@ -132,11 +140,9 @@ func (f *finder) add(e entry) error {
 	if err != nil {
 		return &Error{Line: e.line, Reason: err.Error()}
 	}
-	if _, err := name.Variable(variable); err != nil {
-		return &Error{
-			Line:   e.line,
-			Reason: fmt.Sprintf("the name before the encrypted variable is not the name of a variable: %v", err),
-		}
+	names := spellings(variable)
+	if len(names) == 0 {
+		return &Error{Line: e.line, Reason: "the name before the encrypted variable is not the name of a variable"}
 	}
 	end := e.end
 	if end == 0 {
@@ -159,7 +165,7 @@ func (f *finder) add(e entry) error {
 			return f.add(entry{key: e.key, value: e.value, line: e.line, start: start + len(value), end: end})
 		}
 	}
-	f.found = append(f.found, Value{Name: variable, Encrypted: encrypted, Line: e.line, start: start})
+	f.found = append(f.found, Value{Names: names, Encrypted: encrypted, Line: e.line, start: start})
 	return nil
 }
 

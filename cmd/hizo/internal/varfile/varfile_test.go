@@ -91,6 +91,14 @@ y: *a
 	"env": [ {"name":"B", "value":"<B>"}, "C=<C>" ]
 }
 `, "A@2 B@3 C@3"},
+		"python": {varfile.Text, `env = {"A": "<A>"}  # not hizo:v1:...
+task.set_env_variable(name="B", value="<B>")
+c = hizo.decrypt(
+    "C", "<C>")`, "A@1 B@2 C@4"},
+		"toml": {varfile.Text, "[db]\na = '<A>'\nurl = \"x://{B=<B>}@db\"", "A@2 B@3"},
+		"yaml with longer strings and a comment": {
+			varfile.YAML, "a: <A>\nx: ${hizo:B,<B>}\ny: '{C=<C>}'\n# A: <A>", "A@1 B@2 C@3 A@4",
+		},
 		"one text twice on a line": {varfile.JSON, `[{"A":"<A>"},{"A":"<A>"}]`, "A@1 A@1"},
 	} {
 		text := fill(c.text, old)
@@ -101,8 +109,8 @@ y: *a
 		}
 		var found, texts []string
 		for _, v := range values {
-			found = append(found, fmt.Sprintf("%s@%d", v.Name, v.Line))
-			texts = append(texts, fresh[v.Name])
+			found = append(found, fmt.Sprintf("%s@%d", v.Names[0], v.Line))
+			texts = append(texts, fresh[v.Names[0]])
 		}
 		if got := strings.Join(found, " "); got != c.found {
 			t.Errorf("%s: found %s, want %s", what, got, c.found)
@@ -128,7 +136,7 @@ func TestFindRejects(t *testing.T) {
 		"cut off":          {varfile.Dotenv, "X=1\nA=" + cut, 2, "not an encrypted variable"},
 		"escaped":          {varfile.JSON, "{\n\"A\": \"h\\u0069" + a[2:] + "\"}", 2, "escapes"},
 		"no name":          {varfile.YAML, "- " + a, 1, "not the name of a variable"},
-		"not a variable":   {varfile.YAML, "a-b: " + a, 1, "not the name of a variable"},
+		"not a variable":   {varfile.YAML, "a/b: " + a, 1, "not the name of a variable"},
 		"not JSON":         {varfile.JSON, "{\"A\": " + a, 1, "not valid JSON"},
 		"unfinished JSON":  {varfile.JSON, "{\"A\": \"" + a + "\"", 1, "not valid JSON"},
 		"not YAML":         {varfile.YAML, "a: [", 1, "not valid YAML"},
@@ -150,10 +158,10 @@ func TestFindRejects(t *testing.T) {
 func TestFormatOf(t *testing.T) {
 	for path, want := range map[string]varfile.Format{
 		"a/.env": "dotenv", ".env.production": "dotenv", "x.env": "dotenv", "b.YAML": "yaml", "c.yml": "yaml",
-		"d.json": "json", "e.toml": "", "f": "",
+		"d.json": "json", "e.toml": "text", "f": "text",
 	} {
-		if got, err := varfile.FormatOf(path); got != want || (err == nil) != (want != "") {
-			t.Errorf("%s is %q, %v", path, got, err)
+		if got := varfile.FormatOf(path); got != want {
+			t.Errorf("%s is %q", path, got)
 		}
 	}
 }

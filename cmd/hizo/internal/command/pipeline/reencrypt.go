@@ -2,8 +2,10 @@ package pipeline
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"fmt"
+	"strings"
 
 	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/encryptedvar"
@@ -13,9 +15,9 @@ import (
 )
 
 type reencryptCmd struct {
-	Files    []string         `arg:"" name:"file" sep:"none" help:"Dotenv, YAML or JSON files to re-encrypt."`
+	Files    []string         `arg:"" name:"file" sep:"none" help:"Text files to re-encrypt."`
 	Pipeline cli.PipelineName `placeholder:"VAULT/NAME" help:"Fail if a value belongs to a different pipeline."`
-	As       string           `placeholder:"FORMAT" help:"Format of the files: dotenv, yaml or json (default: detected from the file names)."`
+	As       string           `placeholder:"FORMAT" help:"Format of the files: dotenv, yaml, json or text (default: detected from the file names)."`
 	DryRun   bool             `help:"Only show what would change."`
 }
 
@@ -45,6 +47,9 @@ func (c *reencryptCmd) Run(s *cli.Session, cl *client.Client) error {
 	if err != nil {
 		return err
 	}
+	if err := findNames(s, cl, c.Pipeline, files); err != nil {
+		return err
+	}
 	results, err := reencryptAll(s, cl, c.Pipeline, files)
 	if err != nil {
 		return err
@@ -55,13 +60,13 @@ func (c *reencryptCmd) Run(s *cli.Session, cl *client.Client) error {
 		var texts []string
 		changed := false
 		for _, v := range f.values {
-			a := results[reencryptKey{v.Name, v.Encrypted.Text()}]
+			a := results[reencryptKey{v.Names[0], v.Encrypted.Text()}]
 			texts = append(texts, a.GetEncrypted())
 			changed = changed || !a.GetUnchanged()
 			out = append(out, reencryptResult{
-				f.path, v.Line, v.Name, a.GetPipeline(), a.GetKeyId(), a.GetExpiresUnix(), !a.GetUnchanged(),
+				f.path, v.Line, v.Names[0], a.GetPipeline(), a.GetKeyId(), a.GetExpiresUnix(), !a.GetUnchanged(),
 			})
-			t.Add(fmt.Sprintf("%s:%d", f.path, v.Line), v.Name, a.GetPipeline(), a.GetKeyId(),
+			t.Add(fmt.Sprintf("%s:%d", f.path, v.Line), v.Names[0], a.GetPipeline(), a.GetKeyId(),
 				cli.FormatTime(a.GetExpiresUnix()), cli.YesNo(!a.GetUnchanged()))
 		}
 		if changed && !c.DryRun {
@@ -77,18 +82,19 @@ func (c *reencryptCmd) read() ([]configFile, error) {
 	var files []configFile
 	some := false
 	for _, path := range c.Files {
-		format := varfile.Format(c.As)
 		var err error
-		if c.As == "" {
-			if format, err = varfile.FormatOf(path); err != nil {
-				return nil, fmt.Errorf("%s: %w", path, err)
-			}
-		}
 		f := configFile{path: path}
 		if f.text, err = cli.ReadFile(path, varfile.MaxFile); err != nil {
 			return nil, err
 		}
-		if f.values, err = varfile.Find(format, f.text); err != nil {
+		f.values, err = varfile.Find(cmp.Or(varfile.Format(c.As), varfile.FormatOf(path)), f.text)
+		if err != nil && c.As == "" {
+			// The name can mislead: a Helm template, for example, is not valid YAML.
+			if found, textErr := varfile.Find(varfile.Text, f.text); textErr == nil && len(found) > 0 {
+				f.values, err = found, nil
+			}
+		}
+		if err != nil {
 			return nil, fmt.Errorf("%s: %w", path, err)
 		}
 		some = some || len(f.values) > 0
@@ -98,6 +104,34 @@ func (c *reencryptCmd) read() ([]configFile, error) {
 		return nil, errors.New("the files hold no encrypted variable (hizo:v1:...): check their names")
 	}
 	return files, nil
+}
+
+// findNames reduces the possible names of each value to the one for which it was encrypted. It has
+// the cluster try them in turn, because a ciphertext does not show its name.
+func findNames(s *cli.Session, cl *client.Client, pipeline cli.PipelineName, files []configFile) error {
+	for _, f := range files {
+		for i, v := range f.values {
+			if len(v.Names) == 1 {
+				continue
+			}
+			var err error
+			for _, n := range v.Names {
+				f.values[i].Names = []string{n}
+				_, err = cl.Pipelines().Reencrypt(s.Ctx, &hizov1.ReencryptRequest{
+					Vault: pipeline.Vault, Name: pipeline.Name,
+					Items: []*hizov1.ReencryptRequest_Item{{Variable: n, Encrypted: v.Encrypted.Text()}},
+				})
+				if err == nil || !strings.Contains(err.Error(), encryptedvar.ErrOpen.Error()) {
+					break
+				}
+				err = fmt.Errorf("tried the names %s: %w", strings.Join(v.Names, ", "), err)
+			}
+			if err != nil {
+				return fmt.Errorf("%s:%d: %w", f.path, v.Line, err)
+			}
+		}
+	}
+	return nil
 }
 
 // reencryptKey identifies an encrypted variable, which may occur in several files.
@@ -121,7 +155,7 @@ func reencryptAll(
 	byKey := map[[encryptedvar.KeyIDSize]byte][]reencryptKey{}
 	for _, f := range files {
 		for _, v := range f.values {
-			k := reencryptKey{v.Name, v.Encrypted.Text()}
+			k := reencryptKey{v.Names[0], v.Encrypted.Text()}
 			if _, known := results[k]; known {
 				continue
 			}

@@ -23,6 +23,7 @@ type runJob struct {
 	argv      []string
 	vars      []variable // variables from the environment, files and flags; pipeline variables are added later
 	files     envFiles
+	templates templates
 	idTokens  []idTokenFile
 	wants     values.Job
 	pristine  bool
@@ -33,7 +34,8 @@ type runJob struct {
 }
 
 func (j *runJob) hasFiles() bool {
-	return len(j.idTokens) > 0 || slices.ContainsFunc(j.vars, func(v variable) bool { return v.as == asFile })
+	return len(j.idTokens)+len(j.templates.given) > 0 ||
+		slices.ContainsFunc(j.vars, func(v variable) bool { return v.as == asFile })
 }
 
 // getenv returns the value that an environment variable of the command is known to have before any
@@ -71,7 +73,8 @@ func (j *runJob) warnOfReferences(set *values.Set, note func(format string, args
 // Live implements supervise.Job. It reports whether the variable's value is delivered in a file,
 // and so can change while the command runs.
 func (j *runJob) Live(name string) bool {
-	return slices.ContainsFunc(j.vars, func(v variable) bool { return v.name == name && v.as == asFile })
+	return j.templates.own[name] ||
+		slices.ContainsFunc(j.vars, func(v variable) bool { return v.name == name && v.as == asFile })
 }
 
 // Update implements supervise.Job.
@@ -87,7 +90,7 @@ func (j *runJob) Update(set *values.Set) error {
 			kept = append(kept, v)
 		}
 	}
-	if err := errors.Join(errs...); err != nil {
+	if err := errors.Join(append(errs, j.templates.update(j.dir, set, j.mode))...); err != nil {
 		return err
 	}
 	for _, v := range kept {
@@ -140,7 +143,7 @@ func (j *runJob) addVariables(cmd *child.Command, set *values.Set) error {
 		}
 	}
 	var overridden []string // pipeline variables that a literal value replaces
-	for _, v := range set.Values {
+	for _, v := range set.Only(func(name string) bool { return !j.templates.own[name] }).Values {
 		if slices.ContainsFunc(j.vars, func(given variable) bool { return given.name == v.Name && given.want == nil }) {
 			overridden = append(overridden, v.Name+"="+string(v.Bytes.Reveal()))
 		} else if err := j.add(cmd, v); err != nil {
@@ -162,7 +165,10 @@ func (j *runJob) Check(set *values.Set) error {
 	if err != nil {
 		return err
 	}
-	size := 0
+	size, err := j.templates.size(set)
+	if err != nil {
+		return err
+	}
 	for _, v := range set.Values {
 		if j.deliveryOf(v.Name) == asFile {
 			size += v.Bytes.Len() + os.Getpagesize()

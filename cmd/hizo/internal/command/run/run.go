@@ -37,6 +37,9 @@ type Cmd struct {
 	SecretDir  string   `group:"files" type:"path" placeholder:"DIR" help:"Directory in memory (tmpfs) for --secret-file (default: XDG_RUNTIME_DIR, /run/user/UID or /dev/shm)."`
 	SecretMode string   `group:"files" default:"0400" placeholder:"MODE" help:"File mode for --secret-file and --secret-fd."`
 
+	Template       []string `group:"files" sep:"none" placeholder:"[NAME=]PATH" help:"Resolve the references and encrypted variables in a configuration file or directory, into a copy in memory. Arguments that name PATH get the copy's path, and so does the variable NAME (default: HIZO_TEMPLATE)."`
+	TemplateFormat string   `group:"files" placeholder:"FORMAT" help:"Format of the templates: yaml, omegaconf, json, toml, ini or ini-raw (default: detected from the file names)."`
+
 	Mask      bool   `group:"process" help:"Replace the values in the command's output with ****. The command then runs as a child process."`
 	Execution string `group:"process" placeholder:"TEXT" help:"Name of this run in the audit log (default: the command's name)."`
 
@@ -102,7 +105,7 @@ func (c *Cmd) Run(s *cli.Session) error {
 	defer closeBroker()
 	source.Broker, b.Getenv = b.Resolve, job.getenv
 	set, err := source.Fetch(s.Ctx)
-	if err == nil {
+	if err = job.templates.explain(err); err == nil {
 		err = c.checkWindowsNames(job, set.Values)
 	}
 	if err != nil {
@@ -148,6 +151,9 @@ func (c *Cmd) supervise(
 			}
 		}()
 		job.dir = dir
+		if err := job.placeTemplates(s.Note); err != nil {
+			return child.Status{}, err
+		}
 		stop, err := job.keepIDTokens(s, dir)
 		defer stop()
 		if err != nil {
@@ -235,7 +241,7 @@ func (c *Cmd) newJob(argv []string) (*runJob, error) {
 	if c.Pipeline.given || c.NoPipeline {
 		job.wants.Pipeline = c.Pipeline.given
 	}
-	return job, nil
+	return job, c.addTemplates(job)
 }
 
 // newSource returns the source of the job's values. It logs in only if the job needs values from

@@ -38,7 +38,7 @@ func (c *Cmd) adaptToOS(s *cli.Session, job *runJob) error {
 		}
 		files[strings.ToUpper(v.name)] = v.name
 	}
-	if len(files) > 0 {
+	if len(files)+len(job.templates.given) > 0 {
 		s.Note("hizo: on this system, files with secrets are on a disk: they are private, and are removed when the command ends")
 	}
 	return errors.Join(c.checkWindowsNames(job, nil), child.Command{Path: job.path, Argv: job.argv}.Check())
@@ -56,7 +56,9 @@ func (c *Cmd) checkWindowsNames(job *runJob, fetched []values.Value) error {
 		names = append(names, v.name)
 	}
 	for _, v := range fetched {
-		names = append(names, v.Name)
+		if !job.templates.own[v.Name] {
+			names = append(names, v.Name)
+		}
 	}
 	spelled := map[string]string{}
 	for _, n := range names {
