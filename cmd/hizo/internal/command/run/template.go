@@ -234,7 +234,7 @@ func (j *runJob) placeTemplates(note func(format string, args ...any)) error {
 			}
 		}
 	}
-	passed := j.redirectArguments(dirs)
+	passed := j.redirectArguments(dirs, note)
 	for _, g := range t.given {
 		if g.variable != "" {
 			j.vars = append(j.vars, variable{name: g.variable, plain: copyPath(j.dir, g.abs)})
@@ -259,7 +259,7 @@ func contains(dir, path string) bool {
 // redirectArguments replaces the paths of templates in the command's arguments (PATH or KEY=PATH),
 // and returns the absolute paths that it replaced. After one of hydraDirFlags, it also replaces
 // the directories in `dirs`.
-func (j *runJob) redirectArguments(dirs map[string]bool) (passed []string) {
+func (j *runJob) redirectArguments(dirs map[string]bool, note func(format string, args ...any)) (passed []string) {
 	original := j.argv
 	j.argv = slices.Clone(original)
 	for i := 1; i < len(original); i++ {
@@ -276,6 +276,9 @@ func (j *runJob) redirectArguments(dirs map[string]bool) (passed []string) {
 			slices.ContainsFunc(j.templates.given, func(g template) bool { return g.abs == abs })
 		if given || j.templates.files[abs] != nil || dirs[abs] && slices.Contains(hydraDirFlags, flag) {
 			j.argv[i], passed = strings.TrimSuffix(original[i], path)+copyPath(j.dir, abs), append(passed, abs)
+			if flag == "--config-dir" || flag == "-cd" {
+				note("warning: with %s, Hydra still prefers the directory that the program names: use --config-path", flag)
+			}
 		}
 	}
 	return passed
