@@ -82,9 +82,10 @@ type grammar struct {
 	Completion completionCmd `cmd:"" group:"other" help:"Print a shell completion script."`
 	Version    version.Cmd   `cmd:"" group:"other" help:"Show the version of this program."`
 
-	Guard    run.GuardCmd `cmd:"" name:"__guard" hidden:"" help:"Remove a run's files in memory after the run has exited."`
-	Man      about.ManCmd `cmd:"" name:"__man" hidden:"" help:"Print the man page."`
-	Complete completeCmd  `cmd:"" name:"__complete" hidden:"" help:"Candidates for a completion script."`
+	Guard    run.GuardCmd  `cmd:"" name:"__guard" hidden:"" help:"Remove a run's files in memory after the run has exited."`
+	Socket   run.SocketCmd `cmd:"" name:"__socket" hidden:"" help:"Serve the socket of a run."`
+	Man      about.ManCmd  `cmd:"" name:"__man" hidden:"" help:"Print the man page."`
+	Complete completeCmd   `cmd:"" name:"__complete" hidden:"" help:"Candidates for a completion script."`
 }
 
 func main() { os.Exit(execute(os.Args[1:])) }

@@ -153,7 +153,7 @@ var ownDialers = []string{
 	// Unix sockets and loopback
 	"cmd/hizo/internal/agent/socket.go", "cmd/hizo/internal/sockpeer/peer.go", "cmd/hizod/notify.go",
 	"cmd/hizod/internal/dev/cluster.go", "cmd/hizod/internal/dev/web.go", "crypto/seal/swtpm/swtpm.go",
-	"crypto/seal/tpm/conn.go",
+	"crypto/seal/tpm/conn.go", "cmd/hizo/internal/runsocket/socket.go",
 	// passes outbound.Dial to gRPC
 	"api/client/conn.go",
 }

@@ -72,16 +72,42 @@ class Agent(Endpoint):
             if names["generation"] and not values:  # an agent that is still starting has the generation 0
                 raise NotFound("NOT_FOUND", "the agent has no variables for this user", next_step)
             if {value["generation"] for value in values} == {names["generation"]}:  # so that a user name matches its password
-                return {value["name"]: Secret(value["name"], value.get("version", 0), _decode(value)) for value in values}
+                return self._with_encrypted(_variables(values))
             time.sleep(next(pause))
         raise Unavailable("TIMEOUT", "the agent has not got its variables", next_step)
 
+    def _with_encrypted(self, variables: dict[str, Secret]) -> dict[str, Secret]:
+        """Adds the encrypted variables of the environment, whose text must not be taken for a value."""
+        encrypted = {name: text for name, text in os.environ.items() if text.startswith("hizo:v1:") and name not in variables}
+        return variables | self.decrypt(encrypted) if encrypted else variables
+
     def decrypt(self, encrypted: Mapping[str, str]) -> dict[str, Secret]:
-        next_step = f"move {', '.join(encrypted)} to `variables` in the agent's configuration, and call hizo.env()"
-        raise Invalid("UNSUPPORTED", "the agent's socket takes no encrypted variables", next_step)
+        request = {"variables": [{"name": name, "text": text} for name, text in encrypted.items()]}
+        return _variables(self.request("POST", "/v1/decrypt", request)["values"])
 
     def subscribe(self, secret: str) -> "_Subscription":
         return _Subscription(self, secret)
+
+
+class Run(Agent):
+    """The private socket of the enclosing `hizo run`."""
+
+    def connect(self, address: str, timeout: float, call: Call) -> socket.socket:
+        try:
+            # After the run has ended, another user could create a socket at the same path.
+            if os.lstat(os.path.dirname(address)).st_uid == os.geteuid():
+                return super().connect(address, timeout, call)
+        except (FileNotFoundError, ConnectionRefusedError):
+            pass
+        message = "the `hizo run` that started this process has ended, or belongs to another user"
+        raise Denied("SOCKET_DENIED", message, "keep its command running in the foreground, or start this process with `hizo run`")
+
+    def variables(self) -> dict[str, Secret]:
+        return self._with_encrypted(_variables(self.request("GET", "/v1/values")["values"]))
+
+
+def _variables(values: Sequence[Any]) -> dict[str, Secret]:
+    return {value["name"]: Secret(value["name"], value.get("version", 0), _decode(value)) for value in values}
 
 
 def _decode(value: Mapping[str, str]) -> bytes:

@@ -101,7 +101,7 @@ class Client:
     def variables(self) -> dict[str, Secret]:
         """Returns the variables of the pipeline or of the agent by name. os.environ is unchanged.
 
-        Without an agent, encrypted variables ("hizo:v1:...") in os.environ are decrypted too.
+        Encrypted variables ("hizo:v1:...") in os.environ are decrypted too.
 
         Raises:
             NotFound: A referenced secret does not exist, or the agent has no variables for this
@@ -130,8 +130,8 @@ class Client:
         Raises:
             OSError: The file cannot be read.
             Invalid: The file is malformed, holds ciphertext or references of another tool, sets a
-                reserved name such as PATH, or refers to a lease or an upstream; a value contains a
-                NUL byte; or the file has encrypted variables and the client uses an agent.
+                reserved name such as PATH, or refers to a lease or an upstream; or a value contains a
+                NUL byte.
             NotFound: A referenced secret, version or field does not exist.
             Denied, Unavailable: See Client.
         """
@@ -211,9 +211,10 @@ class Client:
 
         # Paths become absolute, because a job may change its directory.
         if "agent" in self._given or (setting("agent") and "addrs" not in self._given):
-            from ._agent import Agent
+            from ._agent import Agent, Run
 
-            return Agent(os.path.abspath(setting("agent")), self._timeout)
+            socket = Run if setting("agent").endswith("/hizo-run.sock") else Agent
+            return socket(os.path.abspath(setting("agent")), self._timeout)
         if not setting("addrs") or not setting("cacert"):
             next_step = "set HIZO_AGENT to the agent's socket, or HIZO_ADDRS and HIZO_CACERT (with `hizod dev`: . hizo-dev/env)"
             raise Invalid("NOT_CONFIGURED", "neither an agent nor a cluster is named", next_step)
@@ -223,6 +224,10 @@ class Client:
 
         addrs = [address.strip() for address in setting("addrs").split(",")]
         jwt_file = "" if setting("token_file") else os.environ.get("HIZO_WORKLOAD_TOKEN_FILE", "")
+        in_run = os.environ.get("HIZO_NO_SOCKET") or os.environ.get("HIZO_AGENT", "").endswith("/hizo-run.sock")
+        if in_run and not setting("token_file") and not jwt_file:
+            message = "inside `hizo run`, the default token file is not used, because it may belong to another identity"
+            raise Invalid("NOT_CONFIGURED", message, "use the run's socket (no --no-socket, no addrs), or name a token_file")
         token_file = os.path.abspath(setting("token_file") or jwt_file or default_token_file())
         kind = Workload if jwt_file else Cluster
         return Direct(kind(addrs, os.path.abspath(setting("cacert")), token_file, setting("pipeline"), self._timeout))

@@ -17,6 +17,7 @@ import (
 	"github.com/hizo/hizo/api/inject"
 	"github.com/hizo/hizo/api/name"
 	"github.com/hizo/hizo/cmd/hizo/internal/agent/memo"
+	"github.com/hizo/hizo/cmd/hizo/internal/agent/sockapi"
 	"github.com/hizo/hizo/cmd/internal/atomicfile"
 )
 
@@ -110,11 +111,11 @@ func (c *AWSConfig) listen(s *secrets, log *slog.Logger) (server *http.Server, e
 	server = newServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if peerOf(r) == nil || subtle.ConstantTimeCompare([]byte(r.Header.Get("Authorization")), []byte(token)) != 1 {
 			w.Header().Set("Connection", "close")
-			fail(w, denied("run as one of aws.users of the agent, and set AWS_CONTAINER_AUTHORIZATION_TOKEN to the content of aws.token_file"))
+			sockapi.Fail(w, sockapi.Denied("run as one of aws.users of the agent, and set AWS_CONTAINER_AUTHORIZATION_TOKEN to the content of aws.token_file"))
 		} else if key, err := s.accessKey(r.Context(), c.secret, c.lifetime); err != nil {
-			fail(w, err)
+			sockapi.Fail(w, err)
 		} else {
-			reply(w, http.StatusOK, key.Value)
+			sockapi.Reply(w, http.StatusOK, key.Value)
 		}
 	}), log)
 	server.ReadTimeout = headerTimeout

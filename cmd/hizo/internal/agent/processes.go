@@ -13,6 +13,7 @@ import (
 	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/cmd/hizo/internal/agent/sockapi"
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
 )
 
@@ -181,7 +182,7 @@ func (ps *processes) hold(p *process, secret name.Resource, h hold, current uint
 	// Reject a version that does not exist. Reporting it would make the cluster reject this host's
 	// entire usage report.
 	case h.Version > current:
-		return invalid("%s has no version %d: name a version that the agent gave out", secret, h.Version)
+		return sockapi.Invalid("%s has no version %d: name a version that the agent gave out", secret, h.Version)
 	case ps.followed[secret] == nil:
 		if len(ps.followed) == maxFollowed {
 			return errTooManyFollowed

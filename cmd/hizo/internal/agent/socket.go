@@ -3,8 +3,6 @@ package agent
 import (
 	"cmp"
 	"context"
-	"encoding/base64"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -17,10 +15,11 @@ import (
 	"strconv"
 	"sync"
 	"time"
-	"unicode/utf8"
 
 	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/cmd/hizo/internal/agent/sockapi"
 	"github.com/hizo/hizo/cmd/hizo/internal/sockpeer"
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
 	"github.com/hizo/hizo/cmd/internal/timespan"
@@ -41,7 +40,7 @@ const (
 	maxWait       = 5 * time.Minute
 	maxHeader     = 8 << 10
 	headerTimeout = 10 * time.Second
-	writeTimeout  = 10 * time.Second // disconnects a client that does not read its response
+	writeTimeout  = sockapi.WriteTimeout
 	maxBody       = 64 << 10
 	maxOfUser     = 32 // connection limit for each allowed user; all other users share one such limit
 	// maxOnDemand is the connection limit for a user who can request secrets on demand. Each of
@@ -55,6 +54,8 @@ type socket struct {
 	server    *http.Server
 	listener  net.Listener
 	processes *processes // nil if no user gets secrets on demand
+	// allows limits the fields and versions of the allowed secrets. If it is nil, all are served.
+	allows func(name.Reference) bool
 
 	mu         sync.Mutex
 	set        *values.Set
@@ -96,7 +97,7 @@ func serveDenial(ctx context.Context, cfg SocketConfig, log *slog.Logger) {
 		log.Warn("the socket cannot report the denial", slog.Any("error", err))
 		return
 	}
-	server := newServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { fail(w, errValuesDenied) }), log)
+	server := newServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { sockapi.Fail(w, errValuesDenied) }), log)
 	go serve(server, newLimitListener(l, cfg.user, cfg.connections), log)
 	values.Sleep(ctx, 3*time.Second)
 	_ = server.Close()
@@ -224,18 +225,8 @@ type valueResponse struct {
 	Error      string          `json:"error,omitempty"`
 }
 
-// reply writes a JSON response. It can block until the client reads, so the caller must not hold a
-// lock.
-func reply(w http.ResponseWriter, code int, a any) {
-	_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(writeTimeout))
-	w.Header().Set("Content-Type", "application/json")
-	w.Header().Set("Cache-Control", "no-store")
-	w.WriteHeader(code)
-	_ = json.NewEncoder(w).Encode(a) // encoding fails only if the client has disconnected
-}
-
 func reject(w http.ResponseWriter, reason, text string) {
-	fail(w, &client.Error{Reason: reason, Message: text})
+	sockapi.Fail(w, &client.Error{Reason: reason, Message: text})
 }
 
 func (s *socket) list(w http.ResponseWriter, r *http.Request) {
@@ -251,11 +242,11 @@ func (s *socket) list(w http.ResponseWriter, r *http.Request) {
 	}
 	switch {
 	case set.Denied != nil && len(names) > 0:
-		fail(w, errValuesDenied)
+		sockapi.Fail(w, errValuesDenied)
 	case len(set.Unavailable) > 0:
 		rejectUnavailable(w, set.Unavailable[0])
 	default:
-		reply(w, http.StatusOK, a)
+		sockapi.Reply(w, http.StatusOK, a)
 	}
 }
 
@@ -265,7 +256,7 @@ func rejectUnavailable(w http.ResponseWriter, variable string) {
 
 // errValuesDenied is returned to socket clients when the cluster denies the agent its values. It
 // omits the cluster's error message, which may name the secrets of other local users.
-var errValuesDenied = denied("the cluster has denied the agent its values: read the agent's log")
+var errValuesDenied = sockapi.Denied("the cluster has denied the agent its values: read the agent's log")
 
 func (s *socket) get(w http.ResponseWriter, r *http.Request) {
 	variable := r.PathValue("name")
@@ -291,7 +282,7 @@ func (s *socket) get(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	if set.Denied != nil {
-		fail(w, errValuesDenied)
+		sockapi.Fail(w, errValuesDenied)
 		return
 	}
 	if slices.Contains(set.Unavailable, variable) {
@@ -303,24 +294,11 @@ func (s *socket) get(w http.ResponseWriter, r *http.Request) {
 		reject(w, hizov1.ReasonNotFound, "value not found for this user")
 		return
 	}
-	e := encode(v.Bytes.Reveal())
-	reply(w, http.StatusOK, valueResponse{
+	e := sockapi.Encode(v.Bytes.Reveal())
+	sockapi.Reply(w, http.StatusOK, valueResponse{
 		Generation: generation, Name: v.Name, Secret: v.Secret, Version: v.Version, Value: &e.Value,
 		Encoding: e.Encoding,
 	})
-}
-
-// encoded is the JSON representation of a value.
-type encoded struct {
-	Value    string `json:"value"`
-	Encoding string `json:"encoding"`
-}
-
-func encode(value []byte) encoded {
-	if utf8.Valid(value) {
-		return encoded{string(value), "utf-8"}
-	}
-	return encoded{base64.StdEncoding.EncodeToString(value), "base64"}
 }
 
 // await blocks until s.generation exceeds the `after` argument, the timeout expires, or the client

@@ -4,8 +4,6 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
-	"errors"
-	"fmt"
 	"maps"
 	"net/http"
 	"slices"
@@ -13,10 +11,11 @@ import (
 	"strings"
 	"time"
 
-	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/cmd/hizo/internal/agent/sockapi"
 	"github.com/hizo/hizo/cmd/hizo/internal/sockpeer"
+	"github.com/hizo/hizo/cmd/hizo/internal/values"
 )
 
 // maxProcessName is the maximum length of a client process's ID and of its name, in bytes.
@@ -28,16 +27,17 @@ func (s *socket) routeSecrets(mux *http.ServeMux) {
 	for pattern, call := range map[string]func(http.ResponseWriter, *http.Request, *peerConn) error{
 		"GET /v1/secrets":                            s.listSecrets,
 		"GET /v1/secrets/{secret...}":                s.getSecret,
+		"POST /v1/decrypt":                           s.decrypt,
 		"GET /v1/processes/{id}":                     s.stream,
 		"PUT /v1/processes/{id}/uses/{secret...}":    s.use,
 		"DELETE /v1/processes/{id}/uses/{secret...}": s.done,
 	} {
 		mux.HandleFunc(pattern, func(w http.ResponseWriter, r *http.Request) {
 			if peer := peerOf(r); peer == nil || len(s.secretsOf(peer.uid)) == 0 {
-				fail(w, denied(
+				sockapi.Fail(w, sockapi.Denied(
 					"the agent gives this user no secrets: add the user with secrets to socket.allow of the agent"))
 			} else if err := call(w, r, peer); err != nil {
-				fail(w, err)
+				sockapi.Fail(w, err)
 			}
 		})
 	}
@@ -64,10 +64,10 @@ func matches(patterns []string, secret string) bool {
 func (s *socket) secret(r *http.Request, peer *peerConn) (name.Resource, error) {
 	secret, err := name.ParseResource(r.PathValue("secret"))
 	if err != nil {
-		return secret, invalid("%v", err)
+		return secret, sockapi.Invalid("%v", err)
 	}
 	if !matches(s.secretsOf(peer.uid), secret.String()) {
-		return secret, denied("the agent does not give %s to this user: add it to secrets in socket.allow of the agent",
+		return secret, sockapi.Denied("the agent does not give %s to this user: add it to secrets in socket.allow of the agent",
 			secret)
 	}
 	return secret, nil
@@ -84,13 +84,30 @@ func (s *socket) listSecrets(w http.ResponseWriter, r *http.Request, peer *peerC
 			list = append(list, item)
 		}
 	}
-	reply(w, http.StatusOK, map[string][]listed{"secrets": list})
+	sockapi.Reply(w, http.StatusOK, map[string][]listed{"secrets": list})
 	return nil
+}
+
+// decrypt opens encrypted variables. They belong to no secret, so the user needs the pattern "*".
+func (s *socket) decrypt(w http.ResponseWriter, r *http.Request, peer *peerConn) error {
+	if !slices.Contains(s.secretsOf(peer.uid), "*") {
+		return sockapi.Denied(`the agent does not decrypt for this user: add "*" to secrets in socket.allow of the agent`)
+	}
+	_, wants, err := sockapi.ReadRequest(w, r)
+	if err != nil || slices.ContainsFunc(wants, func(w values.Want) bool { return w.Encrypted == "" }) {
+		return cmp.Or(err, sockapi.Invalid("only encrypted variables can be decrypted"))
+	}
+	job := values.Job{Execution: s.processes.secrets.execution, Wants: wants}
+	set, err := values.NewCluster(job, s.processes.secrets.cluster, func(string, ...any) {}).Fetch(r.Context())
+	if err == nil {
+		sockapi.ReplyValues(w, set)
+	}
+	return err
 }
 
 type secretResponse struct {
 	listed
-	Fields map[string]encoded `json:"fields"`
+	Fields map[string]sockapi.Encoded `json:"fields"`
 }
 
 func (s *socket) getSecret(w http.ResponseWriter, r *http.Request, peer *peerConn) error {
@@ -102,7 +119,7 @@ func (s *socket) getSecret(w http.ResponseWriter, r *http.Request, peer *peerCon
 	id := processID{peer.uid, query.Get("process")}
 	if ref.Version, err = strconv.ParseUint(cmp.Or(query.Get("version"), "0"), 10, 32); err != nil ||
 		ref.Version != 0 && id.id != "" {
-		return invalid("version must be a number, and a process follows only the current version")
+		return sockapi.Invalid("version must be a number, and a process follows only the current version")
 	}
 	if query.Get("fresh") == "1" {
 		s.processes.secrets.refresh(r.Context(), ref, id.id != "")
@@ -111,11 +128,13 @@ func (s *socket) getSecret(w http.ResponseWriter, r *http.Request, peer *peerCon
 	if err != nil {
 		return err
 	}
-	a := secretResponse{listed{secret.String(), got.GetVersion()}, map[string]encoded{}}
+	a := secretResponse{listed{secret.String(), got.GetVersion()}, map[string]sockapi.Encoded{}}
 	for field, value := range got.GetFields() {
-		a.Fields[field] = encode(value)
+		if ref.Field = field; s.allows == nil || s.allows(ref) {
+			a.Fields[field] = sockapi.Encode(value)
+		}
 	}
-	reply(w, http.StatusOK, a)
+	sockapi.Reply(w, http.StatusOK, a)
 	return nil
 }
 
@@ -136,7 +155,7 @@ func (s *socket) stream(w http.ResponseWriter, r *http.Request, peer *peerConn) 
 	// Reject a request that has a body, because net/http does not detect a client's disconnect
 	// while the body is unread.
 	if len(r.PathValue("id")) > maxProcessName || r.ContentLength != 0 {
-		return invalid("the id of a process has at most %d bytes, and this request has no body", maxProcessName)
+		return sockapi.Invalid("the id of a process has at most %d bytes, and this request has no body", maxProcessName)
 	}
 	ctx, end := context.WithCancel(r.Context())
 	defer end()
@@ -171,14 +190,14 @@ func (s *socket) use(w http.ResponseWriter, r *http.Request, peer *peerConn) err
 	}
 	var h hold
 	if json.NewDecoder(http.MaxBytesReader(w, r.Body, maxBody)).Decode(&h) != nil || h.Version == 0 {
-		return invalid(`name the oldest version in use, in at most %d bytes: {"version": 7, "note": "1 connection"}`,
+		return sockapi.Invalid(`name the oldest version in use, in at most %d bytes: {"version": 7, "note": "1 connection"}`,
 			maxBody)
 	}
 	h.Note = printable(h.Note, hizov1.MaxNote)
 	if _, err := s.processes.use(r.Context(), processID{peer.uid, r.PathValue("id")}, secret, h); err != nil {
 		return err
 	}
-	reply(w, http.StatusOK, struct{}{})
+	sockapi.Reply(w, http.StatusOK, struct{}{})
 	return nil
 }
 
@@ -190,41 +209,6 @@ func (s *socket) done(w http.ResponseWriter, r *http.Request, peer *peerConn) er
 	if err := s.processes.releaseHold(processID{peer.uid, r.PathValue("id")}, secret); err != nil {
 		return err
 	}
-	reply(w, http.StatusOK, struct{}{})
+	sockapi.Reply(w, http.StatusOK, struct{}{})
 	return nil
-}
-
-func invalid(format string, args ...any) error {
-	return &client.Error{Reason: hizov1.ReasonInvalid, Message: fmt.Sprintf(format, args...)}
-}
-
-func denied(format string, args ...any) error {
-	return &client.Error{Reason: hizov1.ReasonPermissionDenied, Message: fmt.Sprintf(format, args...)}
-}
-
-// fail responds with an error and its reason.
-func fail(w http.ResponseWriter, err error) {
-	reason := client.ReasonUnreachable
-	if e, ok := errors.AsType[*client.Error](err); ok {
-		reason = cmp.Or(e.Reason, reason)
-	} else if client.IsDenial(err) {
-		reason = hizov1.ReasonUnauthenticated
-	}
-	reply(w, statusOf(reason), map[string]string{"error": err.Error(), "reason": reason})
-}
-
-// statusOf returns the HTTP status for an error reason. It returns 503 only for an outage.
-func statusOf(reason string) int {
-	switch reason {
-	case hizov1.ReasonInvalid, hizov1.ReasonLimit, hizov1.ReasonTooLarge:
-		return http.StatusBadRequest
-	case hizov1.ReasonNotFound, hizov1.ReasonDeleted, hizov1.ReasonDestroyed:
-		return http.StatusNotFound
-	case hizov1.ReasonConflict:
-		return http.StatusConflict
-	}
-	if client.IsDenial(&client.Error{Reason: reason}) {
-		return http.StatusForbidden
-	}
-	return http.StatusServiceUnavailable
 }

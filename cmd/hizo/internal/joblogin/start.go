@@ -25,7 +25,8 @@ func (c *Job) Start(s *cli.Session, keepToken bool) (*client.Client, inject.Inje
 	case c.tokens == nil:
 		return cl, cl.Secrets(), nil
 	}
-	return cl, &starter{tokens: c.tokens, secrets: cl.Secrets(), keepToken: keepToken}, nil
+	keepToken = keepToken || c.Shares && !c.repeatable()
+	return cl, &starter{tokens: c.tokens, secrets: cl.Secrets(), keepToken: keepToken, shares: c.Shares}, nil
 }
 
 // starter is an inject.Injector whose first call logs in and fetches the values in one RPC.
@@ -33,6 +34,7 @@ type starter struct {
 	tokens    *workloadTokens
 	secrets   hizov1.SecretServiceClient
 	keepToken bool
+	shares    bool // see Job.Shares
 }
 
 // maxStartRequest is the maximum size, in bytes, of an InjectRequest that is sent together with the
@@ -79,7 +81,7 @@ func (s *starter) start(
 	if jwt = start.GetJwt().GetToken(); err != nil || jwt != "" && jwt == rejected {
 		return nil, "", err
 	}
-	start.Inject, start.IssueToken = req, s.keepToken
+	start.Inject, start.IssueToken, start.IssueTokenIfSingleUse = req, s.keepToken, s.shares
 	out, err := s.secrets.Start(ctx, start, opts...)
 	return out, jwt, err
 }

@@ -386,6 +386,10 @@ type Job struct {
 	// again.
 	RetriesLogin bool `kong:"-"`
 
+	// Shares is set by a caller that will call Share. The job then gets a token at its start if
+	// it cannot get one later.
+	Shares bool `kong:"-"`
+
 	tokens *workloadTokens // token source, set when connecting; nil if the token file is used
 }
 

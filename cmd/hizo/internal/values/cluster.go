@@ -24,6 +24,10 @@ type Cluster struct {
 	Broker func(context.Context, name.ConnectReference) (string, error)
 	// Injector fetches the values from the cluster. It defaults to the client's SecretService.
 	Injector inject.Injector
+	// Lease, if set, provides the fields of leases, so that this source creates none.
+	Lease func(name.LeaseReference) (secret.Bytes, error)
+	// Outer, if set, provides all values in place of the cluster: it asks an enclosing `hizo run`.
+	Outer func(context.Context) (*Set, error)
 
 	job     Job
 	cluster *client.Client
@@ -34,13 +38,14 @@ type Cluster struct {
 
 	// These fields hold the results of the last Fetch. Only the goroutine that calls Fetch may
 	// access them.
-	have    map[string]uint32 // fetched version of each secret, except where the reference pins a version
-	pinned  map[string]bool   // secrets of the references that pin a version
-	leased  bool
-	offline time.Duration
-	fetched bool // whether the cluster has ever returned the values
-	warned  []string
-	stream  *stream // open watches, or nil if nothing is watched
+	have     map[string]uint32 // fetched version of each secret, except where the reference pins a version
+	pinned   map[string]bool   // secrets of the references that pin a version
+	leased   bool
+	offline  time.Duration
+	fetched  bool // whether the cluster has ever returned the values
+	warned   []string
+	pipeline string  // VAULT/NAME, as the cluster has reported it
+	stream   *stream // open watches, or nil if nothing is watched
 	// following is true once Await was called, which means that the job is running.
 	following bool
 	// credentials holds copies of the leased values, for use while a lease cannot be replaced.
@@ -71,6 +76,9 @@ func (c *Cluster) Client() *client.Client { return c.cluster }
 // runs: a leased credential, or the address of this process's credential proxy.
 func (c *Cluster) Leased() bool { return c.leased }
 
+// Pipeline returns the VAULT/NAME of the pipeline whose variables the last Fetch returned.
+func (c *Cluster) Pipeline() string { return c.pipeline }
+
 // MissingError means that the pipeline expects the job to supply certain encrypted variables, and
 // the job did not.
 type MissingError struct {
@@ -85,6 +93,9 @@ func (e *MissingError) Error() string {
 
 // Fetch implements Source.
 func (c *Cluster) Fetch(ctx context.Context) (*Set, error) {
+	if c.Outer != nil {
+		return c.Outer(ctx)
+	}
 	set, err := c.fetch(ctx)
 	if IsDenial(err) {
 		c.stopWatching()
@@ -154,7 +165,7 @@ func (c *Cluster) fetch(ctx context.Context) (*Set, error) {
 	if err != nil {
 		return nil, err
 	}
-	c.fetched = true
+	c.fetched, c.pipeline = true, got.Pipeline
 	defer got.Wipe() // the returned Set has its own copies of the values
 	c.have, c.pinned, c.leased, c.offline = map[string]uint32{}, map[string]bool{}, false, got.Offline
 	for _, text := range got.Warnings {
@@ -331,6 +342,13 @@ func (r *resolver) connect(ctx context.Context, set *Set, variable string, ref n
 // lease adds a field of a lease. If the lease cannot be replaced, it adds the previous value,
 // unless that was revoked.
 func (r *resolver) lease(ctx context.Context, set *Set, variable string, ref name.LeaseReference) error {
+	if r.Lease != nil {
+		v, err := r.Lease(ref)
+		if err == nil {
+			set.Values = append(set.Values, Value{Name: variable, Bytes: v, Text: ref.String(), Leased: true})
+		}
+		return err
+	}
 	role := ref.LeaseRole
 	if r.roles[role] == nil {
 		r.roles[role] = sync.OnceValues(func() (*leases.Set, error) {

@@ -26,6 +26,21 @@ type Want struct {
 	Connect  *name.ConnectReference `json:",omitempty"`
 }
 
+// Text returns the text from which ParseWant reads w.
+func (w Want) Text() string {
+	switch {
+	case w.Ref != nil:
+		return w.Ref.String()
+	case w.Lease != nil:
+		return w.Lease.String()
+	case w.Connect != nil:
+		return w.Connect.String()
+	case w.Composed != nil:
+		return w.Composed.Text
+	}
+	return w.Encrypted
+}
+
 // Wanted reports whether text must be resolved by the cluster: it contains a reference or is an
 // encrypted variable. Any other text is a plain value.
 func Wanted(text string) bool {

@@ -14,6 +14,7 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/launch"
 	"github.com/hizo/hizo/cmd/hizo/internal/mask"
 	"github.com/hizo/hizo/cmd/hizo/internal/ramdir"
+	"github.com/hizo/hizo/cmd/hizo/internal/runsocket"
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
 )
 
@@ -30,6 +31,9 @@ type runJob struct {
 	mode      os.FileMode // permissions of the in-memory secret files
 	dir       *ramdir.Dir // directory of the in-memory secret files, or nil if there are none
 	masks     *maskSet    // values to mask in the output; nil disables masking
+
+	added  []string          // NAME=VALUE entries that describe the run's socket
+	server *runsocket.Server // nil unless this process serves the socket
 }
 
 func (j *runJob) hasFiles() bool {
@@ -76,6 +80,9 @@ func (j *runJob) Live(name string) bool {
 
 // Update implements supervise.Job.
 func (j *runJob) Update(set *values.Set) error {
+	if j.server != nil {
+		j.server.Update(set)
+	}
 	var errs []error
 	var kept []variable
 	for _, v := range j.vars { // remove files first, so that a failed write cannot prevent that
@@ -115,6 +122,7 @@ func (j *runJob) Command(set *values.Set) (child.Command, error) {
 			return injected || slices.ContainsFunc(j.vars, func(v variable) bool { return v.name == key })
 		})
 	}
+	cmd.Env = append(cmd.Env, j.added...)
 	if err := j.addVariables(&cmd, set); err != nil {
 		for _, f := range cmd.Files {
 			f.Close()

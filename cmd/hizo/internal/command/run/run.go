@@ -32,12 +32,13 @@ type Cmd struct {
 	AllowReserved bool         `group:"variables" help:"Allow setting PATH, HOME, LD_*, LC_* and other variables that control which code runs."`
 
 	SecretFile []string `group:"files" sep:"none" placeholder:"NAME=hizo://VAULT/PATH#FIELD" help:"Write a value to an in-memory file (tmpfs) and set the variable to its path. The file is removed when the command exits. On macOS and Windows, the file is on disk."`
-	SecretFD   []string `group:"files" name:"secret-fd" sep:"none" placeholder:"NAME=hizo://VAULT/PATH#FIELD" help:"Pass a value as an unnamed open file and set the variable to its path (/proc/self/fd/N)."`
+	SecretFD   []string `group:"files" name:"secret-fd" sep:"none" placeholder:"NAME=hizo://VAULT/PATH#FIELD" help:"Pass a value as an unnamed open file and set the variable to its path (/proc/PID/fd/N)."`
 	IDToken    []string `group:"files" name:"id-token" sep:"none" placeholder:"[NAME=]AUDIENCE" help:"Keep a valid ID token for the pipeline in an in-memory file. The variable NAME holds its path (default: HIZO_ID_TOKEN_FILE)."`
 	SecretDir  string   `group:"files" type:"path" placeholder:"DIR" help:"Directory in memory (tmpfs) for --secret-file (default: XDG_RUNTIME_DIR, /run/user/UID or /dev/shm)."`
 	SecretMode string   `group:"files" default:"0400" placeholder:"MODE" help:"File mode for --secret-file and --secret-fd."`
 
 	Mask      bool   `group:"process" help:"Replace the values in the command's output with ****. The command then runs as a child process."`
+	NoSocket  bool   `group:"process" help:"Do not serve values to hizo.get and nested runs."`
 	Execution string `group:"process" placeholder:"TEXT" help:"Name of this run in the audit log (default: the command's name)."`
 
 	Hold       bool          `group:"rotation" help:"Run the command as a child process and register as a consumer until it exits. A rotation with --wait-for-consumers keeps the values valid until then, or until its deadline."`
@@ -101,6 +102,8 @@ func (c *Cmd) Run(s *cli.Session) error {
 	b, closeBroker := c.NewBroker(s, source.Client(), job.wants.Execution, c.SecretDir, s.Note)
 	defer closeBroker()
 	source.Broker, b.Getenv = b.Resolve, job.getenv
+	socket := c.openSocket(s, job, source)
+	defer socket.close()
 	set, err := source.Fetch(s.Ctx)
 	if err == nil {
 		err = c.checkWindowsNames(job, set.Values)
@@ -109,23 +112,30 @@ func (c *Cmd) Run(s *cli.Session) error {
 		return err
 	}
 	job.warnOfReferences(set, s.Note)
+	c.warnOfDotenv(s.Note)
 	values.WarnOfProxies(job.getenv, set, s.Note)
 	if b.Active() && exposed != nil {
 		s.Note("hizo: this guards against accidents, not against hostile code (see --untrusted): %v", exposed)
 	}
 	if !c.Mask && !job.wants.Consumer && !job.hasFiles() && !source.Leased() {
+		socket.handOver()
 		cmd, err := job.Command(set)
 		if err != nil {
 			return err
 		}
+		shareDescriptors(&cmd)
 		set.Wipe()
 		s.Close()
 		s.Flush()
 		return launch.CannotStart(s, argv[0], cmd.Replace())
 	}
+	socket.serve()
 	status, err = c.supervise(s, job, source, set, supervise.Config{OnChange: reaction, Stop: stop})
 	if err != nil {
 		return launch.CannotStart(s, argv[0], err)
+	}
+	if c.Mask || job.hasFiles() || source.Leased() {
+		warnOfLeftovers(s.Note)
 	}
 	return &cli.ExitError{Code: status.ExitCode()}
 }
@@ -244,5 +254,9 @@ func (c *Cmd) newSource(s *cli.Session, wants values.Job) (*values.Cluster, erro
 	if wants.Empty() && len(c.IDToken) == 0 {
 		return values.NewCluster(wants, nil, s.Note), nil
 	}
+	if source, err := c.nested(s, wants); source != nil || err != nil {
+		return source, err
+	}
+	c.Shares = c.usesSocket()
 	return c.NewSource(s, wants, len(c.IDToken) > 0)
 }

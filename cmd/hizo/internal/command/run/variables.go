@@ -19,7 +19,7 @@ type delivery int
 const (
 	asVariable   delivery = iota
 	asFile                // the variable holds the path of an in-memory file
-	asDescriptor          // the variable holds the /proc/self/fd path of an anonymous in-memory file
+	asDescriptor          // the variable holds the /proc path of an anonymous in-memory file
 )
 
 // variable is a variable of the command's environment.

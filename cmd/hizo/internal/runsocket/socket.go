@@ -1,0 +1,136 @@
+package runsocket
+
+import (
+	"bufio"
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net"
+	"net/http"
+	"os"
+	"path/filepath"
+	"runtime"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/hizo/hizo/api/client"
+	"github.com/hizo/hizo/cmd/hizo/internal/agent/sockapi"
+	"github.com/hizo/hizo/cmd/hizo/internal/sockpeer"
+	"github.com/hizo/hizo/cmd/hizo/internal/values"
+)
+
+// Variable is the environment variable that holds the socket's path.
+const Variable = "HIZO_AGENT"
+
+// A socket's path ends in dirPrefix, a random number, a slash and fileName. The Python package
+// recognizes it by fileName too.
+const (
+	dirPrefix = "hizo-socket-"
+	fileName  = "hizo-run.sock"
+)
+
+// Socket is a listening socket in a directory that only this user can enter.
+type Socket struct {
+	*net.UnixListener
+	Path   string
+	helper *os.File // connection to the helper process, or nil
+}
+
+// Listen creates a socket.
+func Listen() (_ *Socket, err error) {
+	for _, parent := range []string{"/dev/shm", "/tmp", os.Getenv("XDG_RUNTIME_DIR"), os.TempDir()} {
+		var dir string
+		if dir, err = os.MkdirTemp(parent, dirPrefix); err != nil {
+			continue
+		}
+		s := &Socket{Path: filepath.Join(dir, fileName)}
+		if s.UnixListener, err = net.ListenUnix("unix", &net.UnixAddr{Name: s.Path}); err != nil {
+			remove(s.Path)
+			continue
+		}
+		if err = os.Chmod(s.Path, 0o600); err == nil {
+			return s, nil
+		}
+		s.Remove()
+	}
+	return nil, err
+}
+
+// StopHelper makes the helper process exit, if there is one and HandOver was not called.
+func (s *Socket) StopHelper() { _ = s.helper.Close() }
+
+// Remove closes and removes the socket.
+func (s *Socket) Remove() {
+	_ = s.Close()
+	s.StopHelper()
+	remove(s.Path)
+}
+
+// remove removes a socket and its directory. What it cannot remove holds no data.
+func remove(path string) {
+	_ = os.Remove(path)
+	_ = os.Remove(filepath.Dir(path))
+}
+
+// sweep removes the sockets of killed runs next to the given one. It skips new directories, whose
+// run may not be listening yet.
+func sweep(own string) {
+	dirs, _ := filepath.Glob(filepath.Join(filepath.Dir(filepath.Dir(own)), dirPrefix+"*"))
+	for _, dir := range dirs {
+		if st, err := os.Lstat(dir); err != nil || !st.IsDir() || time.Since(st.ModTime()) < time.Hour || !ours(st) {
+			continue
+		}
+		path := filepath.Join(dir, fileName)
+		if conn, err := net.Dial("unix", path); err == nil {
+			conn.Close()
+		} else if runtime.GOOS == "linux" && errors.Is(err, syscall.ECONNREFUSED) { // elsewhere also a full backlog
+			remove(path)
+		}
+	}
+}
+
+// Enclosing returns the socket of the run in which this process runs, or "".
+func Enclosing() string {
+	if path := os.Getenv(Variable); strings.HasSuffix(path, "/"+fileName) {
+		return path
+	}
+	return ""
+}
+
+// Resolve asks the run at path for values.
+func Resolve(ctx context.Context, path string, req sockapi.Request) (*values.Set, error) {
+	conn, err := new(net.Dialer).DialContext(ctx, "unix", path)
+	if err != nil {
+		return nil, fmt.Errorf("the enclosing `hizo run` has ended (%w): pass --no-socket, or unset %s", err, Variable)
+	}
+	defer conn.Close()
+	// After the run has ended, another user could create a socket at the same path.
+	if uid, err := sockpeer.UID(conn); err == nil && int(uid) != os.Geteuid() {
+		return nil, fmt.Errorf("%s belongs to another user: pass --no-socket, or unset %s", path, Variable)
+	}
+	body, _ := json.Marshal(req) // a Request has only types that can be encoded
+	post, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://run/v1/resolve", bytes.NewReader(body))
+	if err != nil {
+		return nil, err
+	}
+	var resp *http.Response
+	var got sockapi.Response
+	if err = post.Write(conn); err == nil {
+		resp, err = http.ReadResponse(bufio.NewReader(conn), post)
+	}
+	if err == nil {
+		defer resp.Body.Close()
+		err = json.NewDecoder(resp.Body).Decode(&got)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("the enclosing `hizo run` did not respond: %w", err)
+	}
+	if resp.StatusCode != http.StatusOK {
+		return nil, &client.Error{Reason: got.Reason, Message: got.Error}
+	}
+	all, err := sockapi.Decode(got.Values)
+	return &values.Set{Values: all}, err
+}
