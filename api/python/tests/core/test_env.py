@@ -62,6 +62,15 @@ def test_an_agent_without_variables_is_an_error(agent):
         hizo.Client(agent=agent.socket, timeout=0.2).env()
 
 
+def test_an_agent_decrypts(cluster, use, tmp_path):
+    job = cluster.job("KEY=encrypted")
+    (tmp_path / "key").write_text(cluster.hizo(f"pipeline key {job.pipeline}"))
+    encrypted = cluster.hizo(f"pipeline encrypt --pipeline {job.pipeline} --name KEY --key {tmp_path}/key", "hunter2")
+    (tmp_path / ".env").write_text(f"KEY={encrypted}")
+    use(job.agent().env)
+    assert hizo.load_env(tmp_path / ".env")["KEY"].reveal() == "hunter2"
+
+
 def test_encrypted_variables(cluster, use, tmp_path):
     job = cluster.job("KEY=encrypted")
     (tmp_path / "key").write_text(cluster.hizo(f"pipeline key {job.pipeline}"))

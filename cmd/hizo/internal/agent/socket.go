@@ -30,6 +30,7 @@ import (
 //	GET /v1/values                          {"generation": 3, "values": [{"name": "PW", "secret": "ml/db", "version": 7}]}
 //	GET /v1/values/NAME                     {"generation": 3, "name": "PW", "value": "…", "encoding": "utf-8", "secret": …}
 //	GET /v1/values/NAME?after=3&wait=60s    the same, when the generation is newer or the time is over
+//	POST /v1/decrypt                        takes a sockapi.Request, and returns a sockapi.Response
 //
 // Encoding is "base64" for bytes that are not UTF-8. Errors are {"error": "…", "reason": "…"}. The
 // client's user ID comes from the kernel (SO_PEERCRED). Values that this user is not allowed to

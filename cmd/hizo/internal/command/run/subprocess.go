@@ -1,17 +1,13 @@
 package run
 
 import (
-	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
 
 	"github.com/hizo/hizo/cmd/hizo/internal/child"
-	"github.com/hizo/hizo/cmd/hizo/internal/dotenv"
 	"github.com/hizo/hizo/cmd/hizo/internal/launch"
-	"github.com/hizo/hizo/cmd/hizo/internal/values"
 )
 
 // shareDescriptors makes the paths of --secret-fd work in subprocesses that have not inherited the

@@ -1,0 +1,132 @@
+"""The package and a nested `hizo run` use the socket of the enclosing run."""
+
+import contextlib
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+import hizo
+from harness import BIN, Process, run, unique, until
+
+HIZO = BIN / "hizo"
+# `hizo run` replaces itself with the command, or stays its parent.
+both_ways = pytest.mark.parametrize("way", [(), ("--mask",)], ids=["exec", "parent"])
+
+
+@contextlib.contextmanager
+def inside(login, *flags):
+    """Starts a run, and yields the environment that its command has for Hizo."""
+    with Process(HIZO, "run", *flags, "--", "sh", "-c", 'echo "$HIZO_AGENT"; exec sleep 600', env=login) as process:
+        process.until(lambda: process.out.read_text().endswith("\n"))
+        path = Path(process.out.read_text().strip())
+        assert (path.stat().st_mode & 0o777, path.parent.stat().st_mode & 0o777) == (0o600, 0o700)
+        yield {"HIZO_AGENT": str(path)}
+    until(lambda: not path.parent.exists())
+
+
+def denied(call):
+    try:
+        call()
+    except hizo.Denied:
+        return True
+    return False
+
+
+@both_ways
+def test_one_login_until_it_is_revoked(cluster, secret, use, tmp_path, way):
+    job = cluster.job(secret, f"DSN=x://{{hizo://{secret}#password}}@db")
+    cluster.hizo(f"workload secret-id {job.name} --out {tmp_path}/id")
+    login = ["--login-workload", job.name, "--secret-id-file", tmp_path / "id"]
+    with inside(cluster.admin_env, *login, *way) as env:
+        use(env)
+        assert hizo.get(f"{secret}#password").reveal() == "one"
+        assert hizo.variables()["DSN"].reveal() == "x://one@db"
+        follower = hizo.follow(secret)
+        cluster.put(secret, password="two")
+        until(lambda: follower.current()["password"].reveal() == "two")
+        assert run(HIZO, "run", "--pipeline", job.pipeline, "--", "printenv", "password").strip() == "two"
+        assert run(HIZO, "run", "-e", f"A=hizo://{secret}#username", "--", "printenv", "A").strip() == "app"
+        with pytest.raises(AssertionError, match="does not run this pipeline"):
+            run(HIZO, "run", "--pipeline", "ml/other", "--", "true")
+
+        cluster.hizo(f"workload disable {job.name}")
+        for call in (lambda: hizo.get(f"{secret}#password"), hizo.variables, follower.current):
+            until(lambda call=call: denied(call))
+        use({})
+
+
+@both_ways
+def test_no_more_than_the_run_has(cluster, secret, use, way):
+    other = unique("ml/other")
+    cluster.put(other, key="k")
+    cluster.put(secret, password="two")
+    login = cluster.job(secret, other).direct()
+    with inside(login, "-e", f"URL=x://{{hizo://{secret}#password}}@db", *way) as env:
+        Path(login["HIZO_TOKEN_FILE"]).write_text("another identity")
+        use(env)
+        assert list(hizo.fields(secret)) == ["password"]
+        assert list(hizo.available()) == [secret]
+        assert {name: value.reveal() for name, value in hizo.variables().items()} == {"URL": "x://two@db"}
+        for reference in (f"{other}#key", f"{secret}#username", f"{secret}#password@1"):
+            with pytest.raises((hizo.Denied, hizo.NotFound)):
+                hizo.get(reference)
+            with pytest.raises(AssertionError, match="does not have"):
+                run(HIZO, "run", "-e", f"A=hizo://{reference}", "--", "true")
+        assert denied(lambda: hizo.follow(other))
+        with pytest.raises(AssertionError, match="does not run this pipeline"):
+            run(HIZO, "run", "--pipeline", "--", "true")
+    assert denied(hizo.variables)
+
+
+def test_encrypted_variables(cluster, use, tmp_path):
+    job = cluster.job("KEY=encrypted")
+    (tmp_path / "key").write_text(cluster.hizo(f"pipeline key {job.pipeline}"))
+    encrypt = f"pipeline encrypt --pipeline {job.pipeline} --name KEY --key {tmp_path}/key"
+    first, second = (cluster.hizo(encrypt, value).strip() for value in ("first", "second"))
+    login = job.direct()
+    (tmp_path / "second").write_text(f"KEY={second}")
+    with inside(login, "--pipeline", "-e", f"KEY={first}") as env:
+        use(env)
+        assert run(HIZO, "run", "--", "printenv", "KEY").strip() == "first"
+        assert hizo.load_env(tmp_path / "second")["KEY"].reveal() == "second"
+    with inside(login, "-e", f"KEY={first}") as env:
+        use(env)
+        assert denied(lambda: hizo.load_env(tmp_path / "second"))
+
+
+def test_no_socket_does_not_change_identity(job, secret):
+    with pytest.raises(AssertionError, match="another identity"):
+        run(HIZO, "run", "--no-socket", "--", sys.executable, "-c", "import hizo; hizo.available()", env=job.direct())
+
+
+def test_the_command_still_replaces_hizo(job, secret):
+    check = """if True:
+        import os, subprocess, sys, hizo
+        assert hizo.available()
+        assert subprocess.check_output(["cat", os.environ["F"]]) == b"one"
+        os.write(int(sys.argv[1]), str(os.getpid()).encode())
+        os.close(int(sys.argv[1]))
+        sys.stdin.read()
+        try:
+            os.waitpid(-1, os.WNOHANG)
+        except ChildProcessError:
+            sys.exit(7)
+    """
+    ours, theirs = os.pipe()
+    argv = [HIZO, "run", "--secret-fd", f"F=hizo://{secret}#password", "--", sys.executable, "-c", check, str(theirs)]
+    with subprocess.Popen(argv, env=os.environ | job.direct(), pass_fds=[theirs], stdin=subprocess.PIPE) as process:
+        os.close(theirs)
+        with open(ours) as pipe:
+            assert pipe.read() == str(process.pid)  # it ends only if the helper has closed its copy
+    assert process.returncode == 7
+
+
+@pytest.mark.skipif(not Path("/proc/thread-self/children").exists(), reason="the kernel does not list children")
+@pytest.mark.parametrize(("script", "warns"), [("exec 3<&0; cat <&3 >/dev/null 2>&1 &", True), ("true", False)])
+def test_processes_that_are_left_behind(job, secret, script, warns):
+    argv = [HIZO, "run", "--secret-file", f"F=hizo://{secret}#password", "--", "sh", "-c", script]
+    with subprocess.Popen(argv, env=os.environ | job.direct(), stdin=subprocess.PIPE, stderr=subprocess.PIPE) as process:
+        assert (b"left processes running" in process.stderr.read()) == warns
