@@ -100,7 +100,9 @@ class Run(Agent):
         except (FileNotFoundError, ConnectionRefusedError):
             pass
         message = "the `hizo run` that started this process has ended, or belongs to another user"
-        raise Denied("SOCKET_DENIED", message, "keep its command running in the foreground, or start this process with `hizo run`")
+        raise Denied(
+            "SOCKET_DENIED", message, "keep its command running in the foreground, or start this process with `hizo run`"
+        )
 
     def variables(self) -> dict[str, Secret]:
         return self._with_encrypted(_variables(self.request("GET", "/v1/values")["values"]))

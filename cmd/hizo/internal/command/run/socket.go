@@ -97,7 +97,9 @@ func (k *jobSocket) fail(err error) {
 
 func (k *jobSocket) scope() runsocket.Scope {
 	job := k.job
-	scope := runsocket.Scope{Job: job.wants, Pipeline: job.wants.Pipeline || k.session.Pipeline != ""}
+	// With --keep-identity, the command has all of the workload's access anyway.
+	whole := job.wants.Pipeline || k.session.Pipeline != "" || k.cmd.KeepIdentity
+	scope := runsocket.Scope{Job: job.wants, Pipeline: whole}
 	for _, w := range job.wants.Wants {
 		if !slices.ContainsFunc(job.vars, func(v variable) bool { return v.name == w.Name }) {
 			scope.Hidden = append(scope.Hidden, w.Name)
