@@ -27,6 +27,7 @@ var (
 		"GET /v1/values/{name}":                      "GET values/PW",
 		"GET /v1/secrets":                            "GET secrets",
 		"GET /v1/secrets/{secret...}":                "GET secrets/{v}/{s}?process=a",
+		"POST /v1/decrypt":                           `POST decrypt {"variables":[]}`,
 		"GET /v1/processes/{id}":                     "GET processes/b",
 		"PUT /v1/processes/{id}/uses/{secret...}":    `PUT processes/a/uses/{v}/db {"version":1}`,
 		"DELETE /v1/processes/{id}/uses/{secret...}": "DELETE processes/a/uses/{v}/db",
@@ -86,8 +87,8 @@ func TestEveryRouteHasAScope(t *testing.T) {
 	check(socketRoutes, inSource(t, ".", `"([A-Z]+ /[^"]*)"`))
 	check(vaultRoutes, inSource(t, "../agentvault", `(?:== |Path: )"((?:sys|auth)/[^"]+)"`), kv.Routes(),
 		wire.StatusPaths, []string{wire.MountsPath})
-	if n := len(inSource(t, ".", `=\s+(newServer)\(`)); n != 4 {
-		t.Errorf("the agent has %d HTTP servers, want 3 with tables and that of serveDenial, which has no routes", n)
+	if n := len(inSource(t, ".", `=\s+(newServer)\(`)); n != 5 {
+		t.Errorf("the agent has %d HTTP servers, want 3 with tables, that of RunSocket (with socketRoutes) and that of serveDenial", n)
 	}
 }
 
