@@ -15,7 +15,6 @@ import (
 	"github.com/hizo/hizo/api/name"
 	"github.com/hizo/hizo/cmd/hizo/internal/agent/sockapi"
 	"github.com/hizo/hizo/cmd/hizo/internal/sockpeer"
-	"github.com/hizo/hizo/cmd/hizo/internal/values"
 )
 
 // maxProcessName is the maximum length of a client process's ID and of its name, in bytes.
@@ -93,16 +92,7 @@ func (s *socket) decrypt(w http.ResponseWriter, r *http.Request, peer *peerConn)
 	if !slices.Contains(s.secretsOf(peer.uid), "*") {
 		return sockapi.Denied(`the agent does not decrypt for this user: add "*" to secrets in socket.allow of the agent`)
 	}
-	_, wants, err := sockapi.ReadRequest(w, r)
-	if err != nil || slices.ContainsFunc(wants, func(w values.Want) bool { return w.Encrypted == "" }) {
-		return cmp.Or(err, sockapi.Invalid("only encrypted variables can be decrypted"))
-	}
-	job := values.Job{Execution: s.processes.secrets.execution, Wants: wants}
-	set, err := values.NewCluster(job, s.processes.secrets.cluster, func(string, ...any) {}).Fetch(r.Context())
-	if err == nil {
-		sockapi.ReplyValues(w, set)
-	}
-	return err
+	return sockapi.Decrypt(w, r, s.processes.secrets.cluster, s.processes.secrets.execution)
 }
 
 type secretResponse struct {

@@ -1,10 +1,13 @@
 package sockapi
 
 import (
+	"cmp"
 	"encoding/base64"
 	"encoding/json"
 	"net/http"
+	"slices"
 
+	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
 	"github.com/hizo/hizo/crypto/secret"
 )
@@ -95,4 +98,18 @@ func Decode(all []Value) (out []values.Value, err error) {
 		})
 	}
 	return out, nil
+}
+
+// Decrypt serves a Request that has only encrypted variables. It does not respond if it fails.
+func Decrypt(w http.ResponseWriter, r *http.Request, cluster *client.Client, execution string) error {
+	_, wants, err := ReadRequest(w, r)
+	if err != nil || slices.ContainsFunc(wants, func(w values.Want) bool { return w.Encrypted == "" }) {
+		return cmp.Or(err, Invalid("only encrypted variables can be decrypted"))
+	}
+	job := values.Job{Execution: execution, Wants: wants}
+	set, err := values.NewCluster(job, cluster, func(string, ...any) {}).Fetch(r.Context())
+	if err == nil {
+		ReplyValues(w, set)
+	}
+	return err
 }
