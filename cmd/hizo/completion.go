@@ -162,7 +162,7 @@ func liveValues(s *cli.Session, p *kong.Value, last string) []string {
 	default:
 		return nil
 	}
-	s.Flags.Timeout = 2 * time.Second
+	s.Flags.Timeout, s.Quiet = 2*time.Second, true
 	ctx, cancel := context.WithTimeout(s.Ctx, s.Flags.Timeout)
 	defer cancel()
 	cl, err := s.Connect()

@@ -251,6 +251,10 @@ var examples = []struct {
 	{"cluster remove", []string{"hizo cluster remove n3"}},
 	{"cluster attest", []string{"hizo cluster attest n4 --roots vendors.pem"}},
 	{"cluster approve", []string{"hizo cluster approve n4"}},
+	{"context init", []string{"hizo context init ml/train"}},
+	{"context list", []string{"hizo context list"}},
+	{"context use", []string{"hizo context use prod"}},
+	{"context delete", []string{"hizo context delete prod"}},
 	{"logout", []string{"hizo logout"}},
 }
 

@@ -26,6 +26,7 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/command/auth"
 	"github.com/hizo/hizo/cmd/hizo/internal/command/backup"
 	"github.com/hizo/hizo/cmd/hizo/internal/command/cluster"
+	contextcmd "github.com/hizo/hizo/cmd/hizo/internal/command/context"
 	"github.com/hizo/hizo/cmd/hizo/internal/command/integration"
 	"github.com/hizo/hizo/cmd/hizo/internal/command/lease"
 	"github.com/hizo/hizo/cmd/hizo/internal/command/login"
@@ -57,8 +58,9 @@ type grammar struct {
 	Pipeline pipeline.Cmd    `cmd:"" group:"everyday" help:"Manage pipelines and their variables."`
 	Status   status.Cmd      `cmd:"" group:"everyday" help:"Show what needs attention, such as failing rotations."`
 	Search   search.Cmd      `cmd:"" group:"everyday" help:"Search secrets, pipelines and identities by name."`
-	Login    login.Cmd       `cmd:"" group:"everyday" help:"Log in and save the token in the token file."`
+	Login    login.Cmd       `cmd:"" group:"everyday" help:"Log in, and save the cluster and the token."`
 	Logout   login.LogoutCmd `cmd:"" group:"everyday" help:"Revoke the token and delete the token file."`
+	Context  contextcmd.Cmd  `cmd:"" group:"everyday" help:"Manage saved clusters and the project file."`
 	Whoami   login.WhoamiCmd `cmd:"" group:"everyday" help:"Show which identity you are logged in as."`
 
 	Rotation    rotation.Cmd    `cmd:"" group:"credentials" help:"Rotate secrets on a schedule or on demand."`

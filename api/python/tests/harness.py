@@ -15,7 +15,15 @@ from pathlib import Path
 
 PACKAGE = Path(__file__).resolve().parents[1]
 BIN = Path(os.environ.get("HIZO_BIN", PACKAGE.parents[1] / "bin")).resolve()
-SETTINGS = ("HIZO_AGENT", "HIZO_ADDRS", "HIZO_CACERT", "HIZO_TOKEN_FILE", "HIZO_WORKLOAD_TOKEN_FILE", "HIZO_PIPELINE")
+SETTINGS = (
+    "HIZO_AGENT",
+    "HIZO_CONTEXT",
+    "HIZO_ADDRS",
+    "HIZO_CACERT",
+    "HIZO_TOKEN_FILE",
+    "HIZO_WORKLOAD_TOKEN_FILE",
+    "HIZO_PIPELINE",
+)
 PATIENCE = 120  # seconds
 _numbers = itertools.count(1)
 

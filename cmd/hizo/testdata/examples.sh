@@ -173,6 +173,7 @@ before() {
       ;;
     'integration s3-credentials') hizo secret put ml/s3 access_key_id=a secret_access_key=s3cret ;;
     'integration slurm setup') sandbox_hizo ;;
+    'context list') echo "$PASSWORD" | hizo login --user alice --password-stdin --context prod --token-file ~/prod.token ;;
     'backup verify') cp "$BACKUPS"/*.hizobackup hizo.hizobackup ;;
   esac
 }

@@ -20,8 +20,10 @@ func TestTokenIsLocalAndPrivate(t *testing.T) {
 	t.Setenv("LocalAppData", inNewFolder(t))
 	t.Setenv("HIZO_TOKEN_FILE", "") // Setenv restores the variable after the test
 	check(os.Unsetenv("HIZO_TOKEN_FILE"))
+	t.Setenv("HIZO_CONTEXT", "dev")
 	expect(t, login(), 0, "admin")
-	if _, err := os.Stat(`hizo\token`); err != nil || others(`hizo\token`) {
+	const token = `hizo\contexts\dev\token`
+	if _, err := os.Stat(token); err != nil || others(token) {
 		t.Errorf("the token is missing, or others can read it: %v", err)
 	}
 	expect(t, hizo("logout"), 0, "")

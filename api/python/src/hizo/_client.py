@@ -23,7 +23,8 @@ FilePath = str | os.PathLike[str]
 class Client:
     """Fetches values from the agent or the cluster. It is thread-safe, fork-safe and picklable.
 
-    It connects on first use. Omitted settings are read from the environment at that time.
+    It connects on first use. Omitted settings are read from the environment at that time, and
+    then from the project file (.hizo.yaml) and the context that `hizo login` saved (HIZO_CONTEXT).
 
     Every method that sends a request raises Denied if authentication or authorization fails,
     Unavailable if no attempt succeeds within timeout, and Invalid if the settings are missing or
@@ -206,8 +207,20 @@ class Client:
         return self._chosen
 
     def _choose(self) -> Transport:
-        def setting(name: str) -> str:
+        def given(name: str) -> str:
             return self._given.get(name) or os.environ.get(f"HIZO_{name.upper()}", "")
+
+        @functools.cache
+        def defaults() -> dict[str, str]:
+            from . import _context
+
+            return _context.defaults(given)
+
+        def setting(name: str) -> str:
+            return given(name) or (defaults().get(name, "") if name in ("addrs", "cacert", "pipeline") else "")
+
+        def default_token_file() -> str:
+            return defaults()["token_file"]
 
         # Paths become absolute, because a job may change its directory.
         if "agent" in self._given or (setting("agent") and "addrs" not in self._given):
@@ -217,7 +230,7 @@ class Client:
         if not setting("addrs") or not setting("cacert"):
             next_step = "set HIZO_AGENT to the agent's socket, or HIZO_ADDRS and HIZO_CACERT (with `hizod dev`: . hizo-dev/env)"
             raise Invalid("NOT_CONFIGURED", "neither an agent nor a cluster is named", next_step)
-        from ._cluster import Cluster, default_token_file
+        from ._cluster import Cluster
         from ._direct import Direct
         from ._workload import Workload
 

@@ -1,11 +1,11 @@
 """Calls to the cluster (docs/reference/http-api.md): TLS, the token, and the search for the leader."""
 
+import contextlib
 import encodings.idna  # noqa: F401  socket would import it later, when a fork does not wait for that
 import os
 import re
 import socket
 import ssl
-import sys
 import time
 from typing import Any
 
@@ -19,13 +19,6 @@ _LOGINS = "/hizo.v1.SecretService/Start", "/hizo.v1.AuthService/LoginToken"
 _MAX_CREDENTIAL = 16 << 10  # bytes
 _CONNECT_TIMEOUT = 3  # seconds
 _RENEW_BEFORE = 600  # seconds before the token expires
-
-
-def default_token_file() -> str:
-    """Returns where `hizo login` keeps the token."""
-    folders = {"win32": os.environ.get("APPDATA"), "darwin": "~/Library/Application Support"}
-    folder = folders.get(sys.platform) or os.environ.get("XDG_CONFIG_HOME") or "~/.config"
-    return os.path.join(os.path.expanduser(folder), "hizo", "token")
 
 
 def read_credential(path: str, pattern: bytes, what: str, next_step: str) -> Secret:
@@ -60,7 +53,22 @@ class Cluster(Endpoint):
         self._renew_at = 0, 0.0  # the token's hash, and the time
 
     def call(self, method: str, body: object, timeout: float | None = None) -> Any:
+        self._renew_context(timeout)
         return self.request("POST", f"/hizo.v1.{method}", body, timeout)
+
+    def _renew_context(self, timeout: float | None) -> None:
+        """Renews a person's login in the second half of its lifetime, as the command line does.
+
+        The context's file `renewal` holds the lifetime in seconds, and was modified when that lifetime began.
+        """
+        folder, name = os.path.split(self._token_file)
+        if name != "token":
+            return
+        with contextlib.suppress(OSError, ValueError, Error), open(os.path.join(folder, "renewal"), "rb") as file:
+            ttl = int(file.read(20))
+            if ttl / 2 < time.time() - os.path.getmtime(file.name) < ttl:
+                self.request("POST", "/hizo.v1.AuthService/Renew", {"ttlSeconds": ttl}, timeout)
+                os.utime(file.name)
 
     def inject(self, request: dict[str, object]) -> Any:
         return self.call("SecretService/Inject", request)

@@ -16,6 +16,7 @@ import (
 	"golang.org/x/term"
 
 	"github.com/hizo/hizo/api/client"
+	"github.com/hizo/hizo/cmd/hizo/internal/contexts"
 	"github.com/hizo/hizo/cmd/internal/about"
 	"github.com/hizo/hizo/cmd/internal/daemon"
 )
@@ -24,7 +25,8 @@ import (
 type Globals struct {
 	Addrs     []string      `env:"HIZO_ADDRS" placeholder:"HOST:PORT" help:"Client addresses of one or more nodes (HIZO_ADDRS)."`
 	CACert    string        `name:"cacert" env:"HIZO_CACERT" type:"path" placeholder:"FILE" help:"File with the cluster's CA certificate in PEM (HIZO_CACERT)."`
-	TokenFile string        `env:"HIZO_TOKEN_FILE" type:"path" placeholder:"FILE" help:"File that stores the token (HIZO_TOKEN_FILE; default: hizo/token in the user's configuration directory)."`
+	Context   string        `env:"HIZO_CONTEXT" placeholder:"NAME" help:"Use this saved cluster and its login (HIZO_CONTEXT)."`
+	TokenFile string        `env:"HIZO_TOKEN_FILE" type:"path" placeholder:"FILE" help:"File that stores the token (HIZO_TOKEN_FILE; default: the context's)."`
 	Format    string        `enum:"table,json,yaml" default:"table" help:"Output format: table, json or yaml."`
 	JSON      bool          `name:"json" help:"Short for --format json."`
 	Timeout   time.Duration `help:"Timeout for one request, including all retries. Default: 30s, or 2m while a node is working on it." placeholder:"TIME"`
@@ -43,6 +45,12 @@ type Session struct {
 	QueueTimeout time.Duration  // client.Config.QueueTimeout; set by commands that run in jobs
 	Client       *client.Client // created on first use
 	sent         sync.Map       // set of the RPC methods that this command has called
+	Quiet        bool           // if set, the first use of a project file is neither shown nor recorded
+
+	selectOnce, projectOnce sync.Once
+	selectErr, projectErr   error
+	selection               Selection
+	projectFile             *contexts.Project
 }
 
 // Close closes the client, if there is one.
@@ -52,28 +60,50 @@ func (s *Session) Close() {
 	}
 }
 
-// Config builds a client configuration, without a token, from the global flags.
+// Config builds a client configuration, without a token, for the cluster that Select chooses.
 func (s *Session) Config() (client.Config, error) {
-	if len(s.Flags.Addrs) == 0 {
-		return client.Config{}, errors.New(
-			"no cluster address configured: set HIZO_ADDRS or --addrs to HOST:PORT of one or more nodes")
+	chosen, err := s.Select()
+	if s.Flags.TokenFile != "" {
+		err = s.checkNotRedirected()
 	}
+	if err != nil {
+		return client.Config{}, err
+	}
+	addrs := s.Flags.Addrs
+	if len(addrs) == 0 && chosen.Context != nil {
+		addrs = chosen.Context.Addrs
+	}
+	if len(addrs) == 0 {
+		return client.Config{}, errors.New(
+			"no cluster address configured: set HIZO_ADDRS or --addrs to HOST:PORT of one or more nodes; `hizo login` saves it")
+	}
+	ca, err := s.ReadCA()
+	return s.ConfigFor(addrs, ca), err
+}
+
+// ConfigFor builds a client configuration, without a token, for the given cluster.
+func (s *Session) ConfigFor(addrs []string, ca []byte) client.Config {
 	cfg := client.Config{
-		Addrs: s.Flags.Addrs, Timeout: s.Flags.Timeout, UserAgent: "hizo/" + about.Version(), Sending: s.RecordRequest,
+		Addrs: addrs, CA: ca, Timeout: s.Flags.Timeout, UserAgent: "hizo/" + about.Version(), Sending: s.RecordRequest,
 		Pipeline: s.Pipeline, QueueTimeout: s.QueueTimeout,
 	}
 	if s.Flags.Verbose {
 		cfg.Logger = slog.New(slog.NewTextHandler(s.Log(), &slog.HandlerOptions{Level: slog.LevelDebug}))
 	}
-	ca, err := s.ReadCA()
-	cfg.CA = ca
-	return cfg, err
+	return cfg
 }
 
 // ReadCA reads the cluster's CA certificate, which is used to verify the cluster's nodes and the
 // public keys of pipelines.
 func (s *Session) ReadCA() ([]byte, error) {
 	if s.Flags.CACert == "" {
+		chosen, err := s.Select()
+		if err != nil {
+			return nil, err
+		}
+		if chosen.Context != nil {
+			return chosen.Context.CA, nil
+		}
 		return nil, errors.New(
 			"no cluster CA configured: set HIZO_CACERT or --cacert to the file that `hizo cluster init` wrote")
 	}
@@ -84,8 +114,8 @@ func (s *Session) ReadCA() ([]byte, error) {
 	return ca, nil
 }
 
-// Connect returns a client that authenticates with the token file. It does not contact the cluster
-// yet.
+// Connect returns a client that authenticates with the token file. It contacts the cluster only if
+// a person's login is due for renewal.
 func (s *Session) Connect() (*client.Client, error) {
 	if s.Client != nil {
 		return s.Client, nil
@@ -101,6 +131,7 @@ func (s *Session) Connect() (*client.Client, error) {
 	s.warnIfReadable(path)
 	cfg.Token = client.TokenFile(path)
 	cfg.Notice = s.NoticeOnce(path + ".notice")
+	s.renewLogin(cfg)
 	s.Client, err = client.New(cfg)
 	return s.Client, err
 }
@@ -129,19 +160,24 @@ func (s *Session) NoticeOnce(path string) func(string) {
 	}
 }
 
-// TokenPath returns the path of the token file.
+// TokenPath returns the path of the token file. Without --token-file and without a context, that is
+// a file that `hizo login` never writes.
 func (s *Session) TokenPath() (string, error) {
 	if s.Flags.TokenFile != "" {
 		return s.Flags.TokenFile, nil
 	}
-	dir, err := os.UserConfigDir()
-	if OnWindows {
-		dir, err = os.UserCacheDir() // use %LocalAppData%, because roaming profiles copy %AppData% to company servers
+	chosen, err := s.Select()
+	if err != nil {
+		return "", err
 	}
+	if chosen.Context != nil {
+		return chosen.Context.TokenFile(), nil
+	}
+	store, err := contexts.UserStore()
 	if err != nil {
 		return "", fmt.Errorf("cannot determine the path of the token file (%w): set HIZO_TOKEN_FILE", err)
 	}
-	return filepath.Join(dir, "hizo", "token"), nil
+	return filepath.Join(string(store), "token"), nil
 }
 
 // warnIfReadable warns if other users can read a credential file. This is only a warning, because

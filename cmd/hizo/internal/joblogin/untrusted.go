@@ -35,8 +35,15 @@ func (c *Job) CheckExposure(s *cli.Session, uid int) error {
 	}
 	if found == nil && own {
 		path, _ := s.TokenPath() // on error, path is empty and the Stat below finds no file
-		if st, err := os.Stat(path); err == nil && st.Mode().IsRegular() {
-			found = fmt.Errorf("the job could read %s, which holds another login", path)
+		paths := []string{path}
+		for _, saved := range cli.Store().List() {
+			paths = append(paths, saved.TokenFile())
+		}
+		for _, path := range paths {
+			if st, err := os.Stat(path); err == nil && st.Mode().IsRegular() {
+				found = fmt.Errorf("the job could read %s, which holds another login", path)
+				break
+			}
 		}
 	}
 	memory := memoryExposure(uid)

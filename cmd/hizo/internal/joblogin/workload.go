@@ -406,6 +406,12 @@ func (c *Job) Connect(s *cli.Session) (*client.Client, error) {
 	return cl, err
 }
 
+// LogsIn reports whether the job logs in by itself, instead of using the token file.
+func (c *Job) LogsIn(s *cli.Session) bool {
+	w := c.Federated // a copy, because FromEnvironment changes it
+	return c.LoginWorkload != "" || c.Cert != "" || w.Given() || w.FromEnvironment(s)
+}
+
 // newClient creates the session's client. If the job logs in by itself instead of using the token
 // file, newClient also sets c.tokens.
 func (c *Job) newClient(s *cli.Session) (*client.Client, error) {
@@ -413,7 +419,7 @@ func (c *Job) newClient(s *cli.Session) (*client.Client, error) {
 	if c.LoginWorkload == "" && c.Cert == "" && !c.Given() && !c.FromEnvironment(s) {
 		return s.Connect()
 	}
-	cfg, err := s.Config()
+	cfg, err := s.CredentialConfig()
 	if err != nil {
 		return nil, err
 	}

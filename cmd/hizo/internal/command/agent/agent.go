@@ -66,7 +66,7 @@ func (c *Cmd) Run(s *cli.Session) error {
 		ctx, stop = signal.NotifyContext(ctx, syscall.SIGINT, syscall.SIGTERM)
 		defer stop()
 	}
-	conf, err := s.Config()
+	conf, err := s.CredentialConfig()
 	if err != nil {
 		return err
 	}

@@ -14,7 +14,7 @@ type unsealCmd struct{ keyshare.Flags }
 // Run submits the unseal shares to the first reachable node. Each node collects shares in its own
 // memory, so all key holders must submit their shares to the same node.
 func (c *unsealCmd) Run(s *cli.Session) error {
-	cfg, err := s.Config() // no token is used, because a sealed cluster accepts no logins
+	cfg, err := s.CredentialConfig() // no token is used, because a sealed cluster accepts no logins
 	if err != nil {
 		return err
 	}

@@ -35,37 +35,51 @@ type Cmd struct {
 	Cert string `xor:"who" type:"path" placeholder:"FILE" help:"Log in with a client certificate or an X.509-SVID (PEM)."`
 	Key  string `type:"path" placeholder:"FILE" help:"The certificate's private key (PEM)."`
 
-	TTL cli.Duration `placeholder:"DURATION" help:"Requested lifetime of the token. The server chooses the default and enforces a maximum."`
+	TTL cli.Duration `placeholder:"DURATION" help:"Requested lifetime of the token. Default: 8h for a person, whose commands renew it. The server enforces a maximum."`
+	Yes bool         `help:"Trust the new cluster that .hizo.yaml names, without asking."`
 }
 
 func (c *Cmd) Run(s *cli.Session) error {
-	if !c.SSO && c.User == "" && c.Workload == "" && c.Cert == "" && !c.Given() {
+	if !c.hasMethod() {
 		c.WorkloadToken = values.Identity(values.WorkloadTokenFile)
 	}
 	if err := c.check(); err != nil {
 		return err
 	}
-	path, err := s.TokenPath()
+	t, err := c.target(s)
+	if err != nil && !c.hasMethod() && !s.Interactive() {
+		return errors.Join(err, errNoMethod)
+	}
+	if err == nil && !c.hasMethod() {
+		err = c.chooseMethod(s, t)
+	}
 	if err != nil {
 		return err
 	}
-	cfg, err := s.Config()
-	if err != nil {
-		return err
-	}
+	cfg := t.cfg
 	if c.Cert != "" {
 		if cfg.Certificate, err = joblogin.LoadCertificate(c.Cert, c.Key); err != nil {
 			return err
 		}
 	}
-	before := currentPrincipal(s, cfg, path)
-	cfg.Notice = s.NoticeOnce(path + ".notice")
+	path, before := s.Flags.TokenFile, ""
+	if path == "" && t.Context != nil && t.Context.Name == t.name {
+		path = t.Context.TokenFile()
+	}
+	cfg.Notice = func(text string) { s.Note("notice: %s", text) }
+	if path != "" {
+		before = currentPrincipal(s, t.cfg, path)
+		cfg.Notice = s.NoticeOnce(path + ".notice")
+	}
 	response, err := c.login(s, cfg)
 	if err != nil {
 		return err
 	}
+	if path, err = c.saveContext(s, t, response); err != nil {
+		return fmt.Errorf("you are logged in, but the context can't be saved (%w): set HIZO_TOKEN_FILE and log in again", err)
+	}
 	if before != "" && before != response.GetPrincipal() {
-		s.Note("warning: this login replaces that of %s in %s, whose token stays valid until it expires: set HIZO_TOKEN_FILE to keep several logins", before, path)
+		s.Note("warning: this login replaces that of %s in %s, whose token stays valid until it expires: set HIZO_TOKEN_FILE or --context to keep several logins", before, path)
 	}
 	if err := cli.WritePrivate(path, []byte(response.GetToken()+"\n")); err != nil {
 		return fmt.Errorf("you are logged in, but the token can't be written to %s (%w): make that file writable and log in again", path, err)
@@ -89,21 +103,26 @@ func currentPrincipal(s *cli.Session, cfg client.Config, path string) string {
 	return me.GetPrincipal()
 }
 
+var errNoMethod = errors.New("specify how to log in: --user NAME, --sso, --workload VAULT/NAME, --cert FILE --key FILE, or as a workload --workload-token FILE, --kubernetes, --github, --gitlab VARIABLE, --spiffe")
+
+// hasMethod reports whether a flag says how to log in.
+func (c *Cmd) hasMethod() bool {
+	return c.SSO || c.User != "" || c.Workload != "" || c.Cert != "" || c.Given()
+}
+
 func (c *Cmd) check() error {
 	switch {
 	case c.Enroll && c.User == "":
 		return errors.New("--enroll creates a user: name the user with --user NAME")
 	case c.Bind && !c.SSO:
 		return errors.New("--bind binds an account at the identity provider: add --sso")
-	case !c.SSO && c.User == "" && c.Workload == "" && c.Cert == "" && !c.Given():
-		return errors.New("specify how to log in: --user NAME, --sso, --workload VAULT/NAME, --cert FILE --key FILE, or as a workload --workload-token FILE, --kubernetes, --github, --gitlab VARIABLE, --spiffe")
 	}
 	return nil
 }
 
 // login logs in with the credential that the flags name.
 func (c *Cmd) login(s *cli.Session, cfg client.Config) (*hizov1.LoginResponse, error) {
-	ttl := c.TTL.Seconds()
+	ttl := c.ttl()
 	if c.Given() {
 		return c.Federated.Login(s.Ctx, s, cfg, ttl)
 	}

@@ -26,7 +26,7 @@ func (c *Cmd) bySSO(s *cli.Session, cl *client.Client) (*hizov1.LoginResponse, e
 		cli.FormatTime(d.GetExpiresUnix()))
 	for {
 		response, err := cl.SSO().LoginDevice(s.Ctx, &hizov1.LoginDeviceRequest{
-			Ticket: d.GetTicket(), TtlSeconds: c.TTL.Seconds(),
+			Ticket: d.GetTicket(), TtlSeconds: c.ttl(),
 		})
 		if err != nil || response.GetLogin() != nil {
 			return response.GetLogin(), err

@@ -21,7 +21,7 @@ func (c *approveAccessCmd) Run(s *cli.Session) error {
 	if err != nil || len(hash) != 32 {
 		return fmt.Errorf("%q is not an ID from `hizo cluster recover-access`: it has 64 hex digits", c.ID)
 	}
-	cfg, err := s.Config() // no token is needed: the key holder's unseal share authenticates the request
+	cfg, err := s.CredentialConfig() // no token is needed: the key holder's unseal share authenticates the request
 	if err != nil {
 		return err
 	}

@@ -63,7 +63,9 @@ func (c *Cmd) Run(s *cli.Session) error {
 	if len(argv) == 0 {
 		return errors.New("no command to run: hizo run --env NAME=hizo://VAULT/PATH#FIELD -- COMMAND")
 	}
-	s.Pipeline = c.Pipeline.name
+	if err := c.selectPipeline(s); err != nil {
+		return err
+	}
 	job, err := c.newJob(argv)
 	if err != nil {
 		return err

@@ -1,0 +1,168 @@
+"""Reads the contexts that `hizo login` saves, and the project file. The rules are those of cmd/hizo/internal/contexts.
+
+The project file is untrusted input. It can only select a context: addresses, CA and token always come from that context.
+"""
+
+from __future__ import annotations
+
+import base64
+import contextlib
+import hashlib
+import os
+import re
+import stat
+import sys
+from collections.abc import Callable
+from typing import NamedTuple
+
+from ._errors import Invalid
+
+_MAX_FILE = 16 << 10  # bytes
+_BLANK = r"(---)?[ \t]*(#.*)?"
+_SETTING = r"""(cluster|ca|pipeline):[ \t]+(?:"([^"]+)"|'([^']+)'|([^"'# \t][^#]*?))(?:[ \t]+#.*|[ \t]*)"""
+_ADDRESS = r"([A-Za-z0-9][A-Za-z0-9._-]*|\[[0-9A-Fa-f:.]+\]):[0-9]{1,5}"
+_VALUES = {
+    "cluster": rf"[a-z0-9][a-z0-9._-]{{0,99}}|{_ADDRESS}(, ?{_ADDRESS})*",
+    "ca": r"([A-Za-z0-9+/]{4})+([A-Za-z0-9+/]{2}==|[A-Za-z0-9+/]{3}=)?",
+    "pipeline": r"[A-Za-z0-9._-]+/[A-Za-z0-9._-]+",
+}
+
+
+class Context(NamedTuple):
+    name: str
+    folder: str
+    addrs: list[str]
+    ca: bytes  # DER
+    current: bool
+
+    def has_address(self, addrs: str) -> bool:
+        return not {address.strip() for address in addrs.lower().split(",")}.isdisjoint(map(str.lower, self.addrs))
+
+
+class Project(NamedTuple):
+    path: str = ""
+    cluster: str = ""
+    ca: bytes = b""  # DER
+    pipeline: str = ""
+
+
+def defaults(given: Callable[[str], str]) -> dict[str, str]:
+    """Returns default values for addrs, cacert, token_file and pipeline. given returns a setting of the caller, or ""."""
+    jwt = not given("token_file") and bool(os.environ.get("HIZO_WORKLOAD_TOKEN_FILE"))
+    name, contexts = os.environ.get("HIZO_CONTEXT"), _contexts()
+    named = name or given("cacert") or given("addrs")
+    project = Project() if named and (jwt or given("pipeline")) else _find_project()
+    if name:
+        contexts = [c for c in contexts if c.name == name]
+    if given("cacert"):
+        contexts = [c for c in contexts if c.ca == _certificates(given("cacert"))]
+    elif given("addrs") and not name:
+        contexts = [c for c in contexts if c.has_address(given("addrs"))]
+    elif not named:
+        own_credential = jwt or bool(given("token_file"))
+        contexts = [_select(project, contexts, own_credential)] if project.cluster else [c for c in contexts if c.current]
+    if name and not contexts:
+        raise Invalid("NOT_CONFIGURED", "HIZO_CONTEXT names no context, or one with another CA", "see `hizo context list`")
+    found = {"pipeline": "" if jwt else project.pipeline, "token_file": os.path.join(_store(), "token")}
+    for c in contexts[:1]:
+        found |= {"addrs": ",".join(c.addrs), "cacert": f"{c.folder}/ca.pem", "token_file": f"{c.folder}/token"}
+    return found
+
+
+def _select(project: Project, contexts: list[Context], own_credential: bool) -> Context:
+    named = [c for c in contexts if c.name == project.cluster or c.has_address(project.cluster)]
+    matching = [c for c in contexts if c.ca == project.ca] if project.ca else named
+    what = f"{project.path} names the cluster {project.cluster}"
+    if named and not matching:
+        raise Invalid("INVALID", f"{what}, but another CA than its context has", "ask who changed that file")
+    if not matching:
+        raise Invalid("NOT_CONFIGURED", f"{what}, and you have not logged in to that cluster", "run `hizo login`")
+    if own_credential and not matching[0].current:
+        message = f"{what}, but a project file cannot choose where a token file or a JWT goes"
+        raise Invalid("INVALID", message, "set HIZO_CONTEXT, or HIZO_ADDRS and HIZO_CACERT")
+    return matching[0]
+
+
+def _store() -> str:
+    folders = {"win32": os.environ.get("LOCALAPPDATA"), "darwin": "~/Library/Application Support"}
+    folder = folders.get(sys.platform) or os.environ.get("XDG_CONFIG_HOME") or "~/.config"
+    return os.path.join(os.path.expanduser(folder), "hizo")
+
+
+def _read(path: str) -> str:
+    """Returns "" if the file can't be read."""
+    with contextlib.suppress(OSError), open(path, encoding="ascii", errors="replace") as file:
+        return file.read(1 << 20)
+    return ""
+
+
+def _certificates(path: str) -> bytes:
+    """Returns the concatenated DER of a PEM file, or b"" if the file is malformed."""
+    text = _read(path)
+    blocks = re.findall(r"-----BEGIN CERTIFICATE-----([A-Za-z0-9+/=\s]*)-----END CERTIFICATE-----", text)
+    with contextlib.suppress(ValueError):
+        if len(blocks) == text.count("-----BEGIN"):  # OpenSSL also trusts other kinds of blocks
+            return b"".join(map(base64.b64decode, blocks))
+    return b""
+
+
+def _contexts() -> list[Context]:
+    """Returns the default context first, and then the others by name."""
+    current, found = _read(os.path.join(_store(), "current")).strip(), []
+    with contextlib.suppress(OSError):
+        for name in sorted(os.listdir(os.path.join(_store(), "contexts")), key=lambda name: (name != current, name)):
+            folder = os.path.join(_store(), "contexts", name)
+            found.append(
+                Context(name, folder, _read(f"{folder}/addrs").split(), _certificates(f"{folder}/ca.pem"), name == current)
+            )
+    return [c for c in found if c.addrs and c.ca]
+
+
+def _find_project() -> Project:
+    """Searches up to the root of the Git repository, except in shared directories such as /tmp."""
+    try:
+        folder = os.getcwd()
+    except OSError:
+        return Project()
+    while True:
+        path = os.path.join(folder, ".hizo.yaml")
+        if os.path.lexists(path) and not os.stat(folder).st_mode & stat.S_ISVTX:
+            return _announce(_read_project(path))
+        if os.path.lexists(os.path.join(folder, ".git")) or folder == os.path.dirname(folder):
+            return Project()
+        folder = os.path.dirname(folder)
+
+
+def _read_project(path: str) -> Project:
+    if os.path.islink(path) or not os.path.isfile(path) or os.path.getsize(path) > _MAX_FILE:
+        raise Invalid("INVALID", f"{path} is not a regular file of at most {_MAX_FILE} bytes", "remove it")
+    try:
+        with open(path, "rb") as file:
+            text = file.read(_MAX_FILE).decode("utf-8-sig", "replace")
+    except OSError as error:
+        raise Invalid("INVALID", f"the project file can't be read: {error}", "make it readable") from None
+    found: dict[str, str] = {}
+    for number, line in enumerate(text.replace("\r\n", "\n").split("\n"), 1):
+        if re.fullmatch(_BLANK, line):
+            continue
+        match = re.fullmatch(_SETTING, line)
+        value = (match[2] or match[3] or match[4]) if match else ""
+        if not match or match[1] in found or not re.fullmatch(_VALUES[match[1]], value):
+            expected = "write one line each for `cluster: HOST:PORT,...`, `ca: BASE64` and `pipeline: VAULT/NAME`"
+            raise Invalid("INVALID", f"{path}:{number}: the line is not valid", expected)
+        found[match[1]] = value.replace(", ", ",")
+    return Project(path, found.get("cluster", ""), base64.b64decode(found.get("ca", "")), found.get("pipeline", ""))
+
+
+def _announce(project: Project) -> Project:
+    """Prints what the file names, if it is new to the user or has changed."""
+    key = "\n".join([project.path, project.cluster, project.pipeline, hashlib.sha256(project.ca).hexdigest()])
+    marker = os.path.join(_store(), "projects", hashlib.sha256(os.fsencode(key)).hexdigest())
+    if not os.path.exists(marker):
+        names = f"the cluster {project.cluster or '(none)'} and the pipeline {project.pipeline or '(none)'}"
+        print(f"hizo: {project.path!r} names {names}", file=sys.stderr)
+        with contextlib.suppress(OSError):
+            os.makedirs(_store(), 0o700, exist_ok=True)
+            os.makedirs(os.path.dirname(marker), 0o700, exist_ok=True)
+            open(marker, "w").close()
+    return project

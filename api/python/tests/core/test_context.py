@@ -1,0 +1,68 @@
+"""Contexts and the project file, as the command line writes them."""
+
+import os
+import shlex
+import time
+
+import pytest
+
+import hizo
+from harness import BIN, run, unique
+
+
+@pytest.fixture
+def project(cluster, secret, use, tmp_path, monkeypatch):
+    """A user has logged in, and works in a subdirectory of a project. Returns the project file."""
+    user, pipeline = unique("carol"), unique("ml/project")
+    cluster.hizo(f"user create {user} --password-stdin", "a long password")
+    cluster.hizo(f"pipeline create {pipeline}")
+    cluster.hizo(f"pipeline env set {pipeline} PASSWORD=hizo://{secret}#password")
+    cluster.hizo(f"pipeline allow {pipeline} user/{user}")
+    use({"HOME": str(tmp_path), "XDG_CONFIG_HOME": str(tmp_path)})
+    (tmp_path / "src").mkdir()
+    run(BIN / "hizo", "context", "init", pipeline, env=cluster.admin_env, cwd=tmp_path)
+    run(
+        BIN / "hizo",
+        *shlex.split(f"login --user {user} --password-stdin --yes --context lab"),
+        stdin="a long password",
+        cwd=tmp_path,
+    )
+    monkeypatch.chdir(tmp_path / "src")
+    return tmp_path / ".hizo.yaml"
+
+
+def test_a_project_file_selects_a_context_and_nothing_more(project, secret, cluster, capsys):
+    def get(text, **settings):
+        project.write_text(text)
+        with hizo.Client(**settings) as client:
+            return client.get(f"{secret}#password").reveal()
+
+    original = project.read_text()
+    _, addrs, pipeline, ca = original.splitlines()
+    assert get(original) == "one"
+    assert not capsys.readouterr().err  # the login has shown the file
+    assert get(f"cluster: 127.0.0.1:1\n{ca}\n{pipeline}") == "one"  # the addresses are those of the context
+    assert "names the cluster 127.0.0.1:1" in capsys.readouterr().err
+    assert get(f"---\r\ncluster: 'lab' # comment\r\n{pipeline}\r\n") == get(pipeline) == "one"
+    for text, message in {
+        "cluster: 127.0.0.1:1": "have not logged in",
+        f"{addrs}\nca: AAAA": "another CA",
+        "cluster: ../lab": "yaml:1",
+        "cluster: lab\ncluster: lab": "yaml:2",
+        "command: touch x": "yaml:1",
+        "pipeline: a/b\x1b[2J": "yaml:1",
+    }.items():
+        with pytest.raises(hizo.Invalid, match=message):
+            get(text)
+
+    # Only the first request in the second half of the token's lifetime renews it.
+    renewal = project.parent / "hizo/contexts/lab/renewal"
+    os.utime(renewal, (0, due := int(time.time()) - 5 * 3600))
+    assert get(original) == "one"
+    assert (renewed := renewal.stat().st_mtime) > due
+    assert get(original) == "one"
+    assert renewal.stat().st_mtime == renewed
+
+    (project.parent / "hizo/current").unlink()
+    with pytest.raises(hizo.Invalid, match="cannot choose where"):
+        get(original, token_file=cluster.admin_env["HIZO_TOKEN_FILE"])
