@@ -9,7 +9,7 @@ import time
 from base64 import b64decode
 from collections.abc import Generator, Mapping, Sequence
 from typing import Any
-from urllib.parse import quote, urlencode
+from urllib.parse import parse_qsl, quote, urlencode
 
 from ._errors import Denied, Error, Invalid, NotFound, Unavailable, from_reason
 from ._http import Call, Endpoint, Stream, pauses
@@ -105,7 +105,12 @@ class Run(Agent):
         )
 
     def variables(self) -> dict[str, Secret]:
-        return self._with_encrypted(_variables(self.request("GET", "/v1/values")["values"]))
+        # Nested runs override variables. An empty text stands for a literal value or a path, which must stay.
+        inherited = self._path == os.environ.get("HIZO_AGENT")
+        overrides = dict(parse_qsl(os.environ.get("HIZO_RUN_OVERRIDES", "") if inherited else "", keep_blank_values=True))
+        request = {"inherit": True, "variables": [{"name": name, "text": text} for name, text in overrides.items() if text]}
+        values = self.request("POST", "/v1/resolve", request)["values"]
+        return self._with_encrypted(_variables([value for value in values if overrides.get(value["name"]) != ""]))
 
 
 def _variables(values: Sequence[Any]) -> dict[str, Secret]:

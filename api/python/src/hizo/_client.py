@@ -274,6 +274,10 @@ class Client:
             from ._agent import Agent, Run
 
             socket = Run if setting("agent").endswith("/hizo-run.sock") else Agent
+            if socket is Run and "agent" not in self._given:
+                from . import _context
+
+                _context.check_run(setting("agent"), given)
             return socket(os.path.abspath(setting("agent")), self._timeout)
         if not setting("addrs") or not setting("cacert"):
             next_step = "set HIZO_AGENT to the agent's socket, or HIZO_ADDRS and HIZO_CACERT (with `hizod dev`: . hizo-dev/env)"

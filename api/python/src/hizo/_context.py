@@ -8,6 +8,7 @@ from __future__ import annotations
 import base64
 import contextlib
 import hashlib
+import json
 import os
 import re
 import stat
@@ -69,6 +70,26 @@ def defaults(given: Callable[[str], str]) -> dict[str, str]:
     return found
 
 
+def check_run(socket: str, given: Callable[[str], str]) -> None:
+    """Raises Invalid if the settings or the project file name another cluster than the run that serves the socket."""
+    if not (text := _read(os.path.join(os.path.dirname(socket), "cluster.json"))):
+        return  # the first request reports that the run has ended
+    described = json.loads(text)
+    run = Context("", "", described["addrs"], _der(described["ca"]), False)
+    name, addrs, cacert = given("context"), given("addrs"), given("cacert")
+
+    def is_known_as(cluster: str) -> bool:
+        return any(c.ca == run.ca and (c.name == cluster or c.has_address(cluster)) for c in _contexts())
+
+    same = (not name or is_known_as(name)) and (not cacert or _certificates(cacert) == run.ca)
+    same = same and (not addrs or run.has_address(addrs) or is_known_as(addrs))
+    if not (name or addrs or cacert) and (project := _find_project()).cluster not in ("", described["project"]):
+        same = project.ca == run.ca if project.ca else run.has_address(project.cluster) or is_known_as(project.cluster)
+    if not same:
+        message = "the enclosing `hizo run` uses another cluster than this process names"
+        raise Invalid("INVALID", message, "check HIZO_CONTEXT, HIZO_ADDRS, HIZO_CACERT and .hizo.yaml")
+
+
 def _select(project: Project, contexts: list[Context], own_credential: bool) -> Context:
     named = [c for c in contexts if c.name == project.cluster or c.has_address(project.cluster)]
     matching = [c for c in contexts if c.ca == project.ca] if project.ca else named
@@ -98,7 +119,10 @@ def _read(path: str) -> str:
 
 def _certificates(path: str) -> bytes:
     """Returns the concatenated DER of a PEM file, or b"" if the file is malformed."""
-    text = _read(path)
+    return _der(_read(path))
+
+
+def _der(text: str) -> bytes:
     blocks = re.findall(r"-----BEGIN CERTIFICATE-----([A-Za-z0-9+/=\s]*)-----END CERTIFICATE-----", text)
     with contextlib.suppress(ValueError):
         if len(blocks) == text.count("-----BEGIN"):  # OpenSSL also trusts other kinds of blocks

@@ -102,6 +102,80 @@ def test_no_socket_does_not_change_identity(job, secret):
         run(HIZO, "run", "--no-socket", "--", sys.executable, "-c", "import hizo; hizo.available()", env=job.direct())
 
 
+@pytest.mark.parametrize("how", ["--context", "--addrs", "HIZO_CONTEXT", "HIZO_ADDRS", "HIZO_CACERT", "project"])
+def test_another_cluster_is_rejected(job, secret, tmp_path, how):
+    login = job.direct()
+    staging = tmp_path / "hizo/contexts/staging"
+    staging.mkdir(parents=True)
+    (staging / "addrs").write_text("staging.invalid:1\n")
+    (staging / "ca.pem").write_text("-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n")
+    (tmp_path / ".hizo.yaml").write_text("cluster: staging\n")
+    value = {"context": "staging", "addrs": "staging.invalid:1", "cacert": str(staging / "ca.pem")}.get(
+        how.lower().split("_")[-1].strip("-")
+    )
+    flags = [how, value] if how.startswith("--") else []
+    commands = [
+        [HIZO, "run", *flags, "-e", f"A=hizo://{secret}#password", "--", "true"],
+        [HIZO, "run", *flags, "--no-pipeline", "true"],
+    ]
+    commands += [] if flags else [[sys.executable, "-c", "import hizo; hizo.available()"]]
+    with inside(login) as env:
+        env |= {"XDG_CONFIG_HOME": str(tmp_path)} | ({how: value} if how.startswith("HIZO") else {})
+        for command in commands:
+            with pytest.raises(AssertionError, match="uses another cluster"):
+                run(*command, env=env, cwd=tmp_path if how == "project" else None)
+
+
+@pytest.mark.parametrize("env", [{}, {"HIZO_ADDRS": "staging.invalid:1"}], ids=["project", "variable"])
+def test_flags_of_the_outer_run_override_inherited_settings(job, tmp_path, env):
+    login = job.direct()
+    (tmp_path / ".hizo.yaml").write_text("cluster: staging\n")
+    flags = ["--addrs", login["HIZO_ADDRS"], "--cacert", login["HIZO_CACERT"], "--token-file", login["HIZO_TOKEN_FILE"]]
+    python = [sys.executable, "-c", "import hizo; assert hizo.available()"]
+    run(HIZO, "run", *flags, "--", HIZO, "run", "--", *python, env=env | {"XDG_CONFIG_HOME": str(tmp_path)}, cwd=tmp_path)
+
+
+def test_overrides_of_a_nested_run_stay(job, secret, tmp_path):
+    (tmp_path / "env").write_text("username=literal")
+    nested = [
+        HIZO,
+        "run",
+        "--",
+        HIZO,
+        "run",
+        "-e",
+        f"password=x {{hizo://{secret}#username}}",
+        "--env-file",
+        tmp_path / "env",
+        "--",
+    ]
+    login, show = job.direct(), 'echo "$password,$username"'
+    python = f"import hizo, os; assert hizo.env()['password'].reveal() == 'x app'; os.system({show!r})"
+    assert run(*nested, sys.executable, "-c", python, env=login) == "x app,literal"
+    assert run(*nested, HIZO, "run", "--", "sh", "-c", show, env=login) == "x app,literal"
+    assert run(*nested, HIZO, "run", "--", sys.executable, "-c", python, env=login) == "x app,literal"
+
+
+def test_a_nested_run_can_drop_the_socket(job):
+    nested = [HIZO, "run", "--", HIZO, "run", "--no-socket", "--no-pipeline", "--"]
+    assert run(*nested, "sh", "-c", 'echo "$HIZO_AGENT,$HIZO_NO_SOCKET"', env=job.direct()) == ",1"
+
+
+def test_a_nested_run_without_a_socket_does_not_change_identity(job):
+    login = job.direct()
+    nested = [HIZO, "run", "--no-socket", "--", HIZO, "run"]
+    with pytest.raises(AssertionError, match="another identity"):
+        run(*nested, "--", "true", env=login)
+    run(*nested, "--token-file", login["HIZO_TOKEN_FILE"], "--", "true", env=login)
+
+
+def test_no_pipeline_limits_the_socket(job, secret, tmp_path):
+    (tmp_path / ".hizo.yaml").write_text(f"pipeline: {job.pipeline}\n")
+    outer = [HIZO, "run", "--no-pipeline", "-e", f"ONE=hizo://{secret}#password", "--"]
+    python = [sys.executable, "-c", f"import hizo; print(*hizo.fields('{secret}'))"]
+    assert run(*outer, *python, env=job.direct() | {"XDG_CONFIG_HOME": str(tmp_path)}, cwd=tmp_path) == "password"
+
+
 def test_the_command_still_replaces_hizo(job, secret):
     check = """if True:
         import os, subprocess, sys, hizo

@@ -59,6 +59,34 @@ func Listen() (_ *Socket, err error) {
 	return nil, err
 }
 
+// clusterFile is the file beside the socket that holds a Cluster. The Python package reads it too.
+const clusterFile = "cluster.json"
+
+// Cluster describes the cluster of a run, so that a child process can tell whether it names another.
+type Cluster struct {
+	Addrs []string `json:"addrs"`
+	CA    string   `json:"ca"` // PEM
+	// Project is the cluster in the run's project file, which the run has used or overridden.
+	Project string `json:"project"`
+}
+
+// Describe records the run's cluster.
+func (s *Socket) Describe(c Cluster) error {
+	text, _ := json.Marshal(c) // a Cluster has only types that can be encoded
+	return os.WriteFile(filepath.Join(filepath.Dir(s.Path), clusterFile), text, 0o600)
+}
+
+// EnclosingCluster returns the cluster of the run in which this process runs. It returns false if
+// there is no such run, or if it has ended.
+func EnclosingCluster() (c Cluster, ok bool) {
+	if Enclosing() == "" {
+		return c, false
+	}
+	text, err := os.ReadFile(filepath.Join(filepath.Dir(Enclosing()), clusterFile))
+	ok = err == nil && json.Unmarshal(text, &c) == nil
+	return c, ok
+}
+
 // StopHelper makes the helper process exit, if there is one and HandOver was not called.
 func (s *Socket) StopHelper() { _ = s.helper.Close() }
 
@@ -69,9 +97,10 @@ func (s *Socket) Remove() {
 	remove(s.Path)
 }
 
-// remove removes a socket and its directory. What it cannot remove holds no data.
+// remove removes a socket and its directory. What it cannot remove holds no secret.
 func remove(path string) {
 	_ = os.Remove(path)
+	_ = os.Remove(filepath.Join(filepath.Dir(path), clusterFile))
 	_ = os.Remove(filepath.Dir(path))
 }
 

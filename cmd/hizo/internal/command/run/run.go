@@ -261,6 +261,11 @@ func (c *Cmd) newJob(argv []string) (*runJob, error) {
 // the cluster.
 func (c *Cmd) newSource(s *cli.Session, wants values.Job) (*values.Cluster, error) {
 	if wants.Empty() && len(c.IDToken) == 0 {
+		if c.usesSocket() { // the command keeps the socket of an enclosing run
+			if err := checkCluster(s); err != nil {
+				return nil, err
+			}
+		}
 		return values.NewCluster(wants, nil, s.Note), nil
 	}
 	if source, err := c.nested(s, wants); source != nil || err != nil {

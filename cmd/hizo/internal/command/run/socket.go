@@ -2,11 +2,9 @@ package run
 
 import (
 	"context"
-	"errors"
 	"slices"
 	"strings"
 
-	"github.com/hizo/hizo/cmd/hizo/internal/agent/sockapi"
 	"github.com/hizo/hizo/cmd/hizo/internal/cli"
 	"github.com/hizo/hizo/cmd/hizo/internal/runsocket"
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
@@ -19,35 +17,12 @@ type SocketCmd struct{}
 // Run runs the command.
 func (*SocketCmd) Run(s *cli.Session) error { return runsocket.RunHelper(s) }
 
-// noSocketVariable tells the Python package that it is in a run without a socket. The package then
-// does not use the default token file, which may belong to another identity.
+// noSocketVariable tells the Python package and nested runs that they are in a run without a socket.
+// They then do not use the default token file, which may belong to another identity.
 const noSocketVariable = "HIZO_NO_SOCKET"
 
 // usesSocket reports whether this run serves a socket, or uses that of an enclosing run.
 func (c *Cmd) usesSocket() bool { return !c.NoSocket && !c.Untrusted && !cli.OnWindows }
-
-// nested returns a source that asks the enclosing run. It returns nil if there is none, or if this
-// run was given a login of its own.
-func (c *Cmd) nested(s *cli.Session, wants values.Job) (*values.Cluster, error) {
-	path := runsocket.Enclosing()
-	if path == "" || !c.usesSocket() || c.HasFlags() || s.Flags.TokenFile != "" ||
-		values.Identity(values.WorkloadTokenFile) != "" {
-		return nil, nil
-	}
-	if wants.Consumer || len(c.IDToken) > 0 {
-		return nil, errors.New("inside another `hizo run`, --hold, --watch and --id-token need a login: pass them to the outer run, or pass --token-file")
-	}
-	req := sockapi.Request{Inherit: wants.Pipeline}
-	if wants.Pipeline && (c.Pipeline.given || s.Pipeline != "") {
-		req.Pipeline = &s.Pipeline
-	}
-	for _, w := range wants.Wants {
-		req.Variables = append(req.Variables, sockapi.Variable{Name: w.Name, Text: w.Text()})
-	}
-	source := values.NewCluster(wants, nil, s.Note)
-	source.Outer = func(ctx context.Context) (*values.Set, error) { return runsocket.Resolve(ctx, path, req) }
-	return source, nil
-}
 
 // jobSocket is the socket of a run. A failure to serve it is a warning, because most commands do
 // not need it.
@@ -64,14 +39,20 @@ type jobSocket struct {
 func (c *Cmd) openSocket(s *cli.Session, job *runJob, source *values.Cluster) *jobSocket {
 	k := &jobSocket{cmd: c, session: s, job: job}
 	switch {
-	case source.Outer != nil:
-		job.inherit(runsocket.Variable, runsocket.Enclosing())
-	case source.Client() == nil:
 	case !c.usesSocket():
 		k.fail(nil)
+	case source.Client() == nil:
+		if path := runsocket.Enclosing(); path != "" && (source.Outer != nil || !job.pristine) {
+			job.inherit(runsocket.Variable, path)
+			job.inherit(overridesVariable, job.overrides())
+		}
 	default:
+		job.inherit(overridesVariable, "")
 		var err error
-		if k.socket, err = runsocket.Listen(); err == nil && !c.Mask && !job.wants.Consumer && !job.hasFiles() {
+		if k.socket, err = runsocket.Listen(); err == nil {
+			err = k.describeCluster()
+		}
+		if err == nil && !c.Mask && !job.wants.Consumer && !job.hasFiles() {
 			err = k.socket.StartHelper()
 		}
 		if err != nil {
@@ -92,13 +73,14 @@ func (k *jobSocket) fail(err error) {
 	}
 	if runsocket.Enclosing() != "" { // that run may have another identity
 		k.job.inherit(runsocket.Variable, "")
+		k.job.inherit(overridesVariable, "")
 	}
 }
 
 func (k *jobSocket) scope() runsocket.Scope {
 	job := k.job
 	// With --keep-identity, the command has all of the workload's access anyway.
-	whole := job.wants.Pipeline || k.session.Pipeline != "" || k.cmd.KeepIdentity
+	whole := job.wants.Pipeline || k.session.Pipeline != "" && !k.cmd.NoPipeline || k.cmd.KeepIdentity
 	scope := runsocket.Scope{Job: job.wants, Pipeline: whole}
 	for _, w := range job.wants.Wants {
 		if !slices.ContainsFunc(job.vars, func(v variable) bool { return v.name == w.Name }) {

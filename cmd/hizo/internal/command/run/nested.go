@@ -1,0 +1,147 @@
+package run
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"net/url"
+	"os"
+	"slices"
+	"strings"
+
+	"github.com/hizo/hizo/cmd/hizo/internal/agent/sockapi"
+	"github.com/hizo/hizo/cmd/hizo/internal/cli"
+	"github.com/hizo/hizo/cmd/hizo/internal/contexts"
+	"github.com/hizo/hizo/cmd/hizo/internal/runsocket"
+	"github.com/hizo/hizo/cmd/hizo/internal/values"
+)
+
+// overridesVariable holds the variables that nested runs have set, which take precedence over those
+// of the run that serves the socket. It is a URL query of NAME=REFERENCE. An empty reference means
+// that the variable holds a literal value or a path, which the socket's value must not replace.
+const overridesVariable = "HIZO_RUN_OVERRIDES"
+
+// hasLogin reports whether this run was given a login of its own.
+func (c *Cmd) hasLogin(s *cli.Session) bool {
+	return c.HasFlags() || s.Flags.TokenFile != "" || values.Identity(values.WorkloadTokenFile) != ""
+}
+
+// nested returns a source that asks the enclosing run. It returns nil if there is none, or if this
+// run logs in by itself.
+func (c *Cmd) nested(s *cli.Session, wants values.Job) (*values.Cluster, error) {
+	path := runsocket.Enclosing()
+	switch {
+	case c.hasLogin(s):
+		return nil, nil
+	case path == "" && os.Getenv(noSocketVariable) != "":
+		return nil, errors.New("inside a `hizo run` without a socket, the saved login is not used, because it may belong to another identity: pass --token-file, or unset " + noSocketVariable)
+	case path == "" || !c.usesSocket():
+		return nil, nil
+	case wants.Consumer || len(c.IDToken) > 0:
+		return nil, errors.New("inside another `hizo run`, --hold, --watch and --id-token need a login: pass them to the outer run, or pass --token-file")
+	}
+	if err := checkCluster(s); err != nil {
+		return nil, err
+	}
+	req := sockapi.Request{Inherit: wants.Pipeline}
+	overrides := url.Values{}
+	if wants.Pipeline {
+		overrides = inheritedOverrides()
+		if c.Pipeline.given || s.Pipeline != "" {
+			req.Pipeline = &s.Pipeline
+		}
+	}
+	for _, w := range wants.Wants {
+		overrides.Del(w.Name)
+		req.Variables = append(req.Variables, sockapi.Variable{Name: w.Name, Text: w.Text()})
+	}
+	for _, key := range slices.Sorted(maps.Keys(overrides)) {
+		if text := overrides.Get(key); text != "" {
+			overrides.Del(key)
+			req.Variables = append(req.Variables, sockapi.Variable{Name: key, Text: text})
+		}
+	}
+	source := values.NewCluster(wants, nil, s.Note)
+	source.Outer = func(ctx context.Context) (*values.Set, error) {
+		set, err := runsocket.Resolve(ctx, path, req)
+		if err != nil {
+			return nil, err
+		}
+		return set.Only(func(key string) bool { return !overrides.Has(key) }), nil
+	}
+	return source, nil
+}
+
+func inheritedOverrides() url.Values {
+	overrides, _ := url.ParseQuery(os.Getenv(overridesVariable)) // only `hizo run` writes it
+	return overrides
+}
+
+// overrides returns the value of overridesVariable for the command of a nested run.
+func (j *runJob) overrides() string {
+	overrides := inheritedOverrides()
+	for _, v := range j.vars {
+		overrides.Set(v.name, "")
+		if v.want != nil && v.as == asVariable {
+			overrides.Set(v.name, v.want.Text())
+		}
+	}
+	if len(overrides.Encode()) > maxVariable/2 { // the names alone still protect the command's values
+		for key := range overrides {
+			overrides.Set(key, "")
+		}
+	}
+	return overrides.Encode()
+}
+
+// describeCluster records the run's cluster for checkCluster. A flag of this run replaces the
+// inherited variable that it overrides, which would otherwise name another cluster.
+func (k *jobSocket) describeCluster() error {
+	cfg, err := k.session.Config()
+	if err != nil {
+		return err
+	}
+	flags := k.session.Flags
+	for key, value := range map[string]string{
+		"HIZO_CONTEXT": flags.Context, "HIZO_CACERT": flags.CACert, "HIZO_ADDRS": strings.Join(flags.Addrs, ","),
+	} {
+		if old := k.job.getenv(key); old != "" && old != value {
+			k.job.inherit(key, value)
+		}
+	}
+	cluster := runsocket.Cluster{Addrs: cfg.Addrs, CA: string(cfg.CA)}
+	if p, _ := contexts.FindProject(); p != nil {
+		cluster.Project = p.Cluster
+	}
+	return k.socket.Describe(cluster)
+}
+
+// checkCluster returns an error if the flags, the environment or the project file name another
+// cluster than that of the enclosing run. The default context names none.
+func checkCluster(s *cli.Session) error {
+	outer, ok := runsocket.EnclosingCluster()
+	if !ok {
+		return nil // runsocket.Resolve reports that the run has ended
+	}
+	chosen, err := s.Select()
+	own, flags := &contexts.Context{Addrs: outer.Addrs, CA: []byte(outer.CA)}, s.Flags
+	sameCA := func(c *contexts.Context) bool { return c != nil && own.HasCA(c.CA) }
+	same := true
+	switch p := chosen.Project; {
+	case p != nil:
+		same = p.Cluster == outer.Project || sameCA(chosen.Context) ||
+			chosen.Context == nil && own.HasAddr(strings.Split(p.Cluster, ","))
+	case err != nil:
+		return err
+	case flags.Context != "" || flags.CACert != "":
+		ca, err := s.ReadCA()
+		same = err == nil && own.HasCA(ca)
+	}
+	if same && len(flags.Addrs) > 0 && !own.HasAddr(flags.Addrs) {
+		same = sameCA(cli.Store().Find(func(c *contexts.Context) bool { return c.HasAddr(flags.Addrs) }))
+	}
+	if !same {
+		return errors.New("the enclosing `hizo run` uses another cluster than this run names: pass --no-socket to log in again")
+	}
+	return nil
+}
