@@ -290,7 +290,12 @@ class Client:
             raise Invalid("NOT_CONFIGURED", message, "use the run's socket (no --no-socket, no addrs), or name a token_file")
         token_file = os.path.abspath(setting("token_file") or jwt_file or default_token_file())
         kind = Workload if jwt_file else Cluster
-        return Direct(kind(addrs, os.path.abspath(setting("cacert")), token_file, setting("pipeline"), self._timeout))
+        cluster = kind(addrs, os.path.abspath(setting("cacert")), token_file, setting("pipeline"), self._timeout)
+        if not (setting("token_file") or jwt_file or "cacert" in defaults() or os.path.exists(token_file)):
+            from ._context import token_file_for
+
+            cluster.find_token_file = token_file_for  # the first `hizo login` will create a context
+        return Direct(cluster)
 
 
 class _Bound:

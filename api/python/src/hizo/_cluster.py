@@ -7,6 +7,7 @@ import re
 import socket
 import ssl
 import time
+from collections.abc import Callable
 from typing import Any
 
 from . import _proxy
@@ -49,6 +50,7 @@ class Cluster(Endpoint):
         self._cacert = cacert
         self._tls: ssl.SSLContext | None = None
         self._token_file = token_file
+        self.find_token_file: Callable[[str], str] | None = None  # given cacert, returns "" until there is a login
         self._pipeline = pipeline
         self._renew_at = 0, 0.0  # the token's hash, and the time
 
@@ -85,6 +87,8 @@ class Cluster(Endpoint):
 
     def _token(self) -> Secret:
         """Reads the file each time, so that a new `hizo login` reaches a running process."""
+        if (find := self.find_token_file) and (path := find(self._cacert)):
+            self._token_file, self.find_token_file = path, None
         return read_credential(self._token_file, rb"hizo_[!-~]+", "token", "run `hizo login`, or set HIZO_TOKEN_FILE")
 
     def headers(self, call: Call) -> dict[str, str]:

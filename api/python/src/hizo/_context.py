@@ -66,13 +66,20 @@ def defaults(given: Callable[[str], str]) -> dict[str, str]:
     found = {"pipeline": "" if jwt else project.pipeline, "token_file": os.path.join(_store(), "token")}
     for c in contexts[:1]:
         found |= {"addrs": ",".join(c.addrs), "cacert": f"{c.folder}/ca.pem", "token_file": f"{c.folder}/token"}
+    if project.path:
+        _announce(project, f"; using the context {contexts[0].name} at {given('addrs') or found['addrs']}" if contexts else "")
     return found
+
+
+def token_file_for(cacert: str) -> str:
+    """Returns the token file of the context that has the CA in the file cacert, or ""."""
+    return next((f"{c.folder}/token" for c in _contexts() if c.ca == _certificates(cacert)), "")
 
 
 def _select(project: Project, contexts: list[Context], own_credential: bool) -> Context:
     named = [c for c in contexts if c.name == project.cluster or c.has_address(project.cluster)]
     matching = [c for c in contexts if c.ca == project.ca] if project.ca else named
-    what = f"{project.path} names the cluster {project.cluster}"
+    what = f"{project.path!r} names the cluster {project.cluster}"
     if named and not matching:
         raise Invalid("INVALID", f"{what}, but another CA than its context has", "ask who changed that file")
     if not matching:
@@ -127,7 +134,7 @@ def _find_project() -> Project:
     while True:
         path = os.path.join(folder, ".hizo.yaml")
         if os.path.lexists(path) and not os.stat(folder).st_mode & stat.S_ISVTX:
-            return _announce(_read_project(path))
+            return _read_project(path)
         if os.path.lexists(os.path.join(folder, ".git")) or folder == os.path.dirname(folder):
             return Project()
         folder = os.path.dirname(folder)
@@ -135,7 +142,7 @@ def _find_project() -> Project:
 
 def _read_project(path: str) -> Project:
     if os.path.islink(path) or not os.path.isfile(path) or os.path.getsize(path) > _MAX_FILE:
-        raise Invalid("INVALID", f"{path} is not a regular file of at most {_MAX_FILE} bytes", "remove it")
+        raise Invalid("INVALID", f"{path!r} is not a regular file of at most {_MAX_FILE} bytes", "remove it")
     try:
         with open(path, "rb") as file:
             text = file.read(_MAX_FILE).decode("utf-8-sig", "replace")
@@ -149,20 +156,19 @@ def _read_project(path: str) -> Project:
         value = (match[2] or match[3] or match[4]) if match else ""
         if not match or match[1] in found or not re.fullmatch(_VALUES[match[1]], value):
             expected = "write one line each for `cluster: HOST:PORT,...`, `ca: BASE64` and `pipeline: VAULT/NAME`"
-            raise Invalid("INVALID", f"{path}:{number}: the line is not valid", expected)
+            raise Invalid("INVALID", f"line {number} of {path!r} is not valid", expected)
         found[match[1]] = value.replace(", ", ",")
     return Project(path, found.get("cluster", ""), base64.b64decode(found.get("ca", "")), found.get("pipeline", ""))
 
 
-def _announce(project: Project) -> Project:
-    """Prints what the file names, if it is new to the user or has changed."""
+def _announce(project: Project, selected: str) -> None:
+    """Prints what the file names and the selected context, if the file is new to the user or has changed."""
     key = "\n".join([project.path, project.cluster, project.pipeline, hashlib.sha256(project.ca).hexdigest()])
     marker = os.path.join(_store(), "projects", hashlib.sha256(os.fsencode(key)).hexdigest())
     if not os.path.exists(marker):
         names = f"the cluster {project.cluster or '(none)'} and the pipeline {project.pipeline or '(none)'}"
-        print(f"hizo: {project.path!r} names {names}", file=sys.stderr)
+        print(f"hizo: {project.path!r} names {names}{selected}", file=sys.stderr)
         with contextlib.suppress(OSError):
             os.makedirs(_store(), 0o700, exist_ok=True)
             os.makedirs(os.path.dirname(marker), 0o700, exist_ok=True)
             open(marker, "w").close()
-    return project

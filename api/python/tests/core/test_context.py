@@ -42,15 +42,20 @@ def test_a_project_file_selects_a_context_and_nothing_more(project, secret, clus
     assert get(original) == "one"
     assert not capsys.readouterr().err  # the login has shown the file
     assert get(f"cluster: 127.0.0.1:1\n{ca}\n{pipeline}") == "one"  # the addresses are those of the context
-    assert "names the cluster 127.0.0.1:1" in capsys.readouterr().err
+    notice = capsys.readouterr().err
+    assert "names the cluster 127.0.0.1:1" in notice
+    assert f"using the context lab at {cluster.admin_env['HIZO_ADDRS']}" in notice
+    with pytest.raises(hizo.Invalid, match="cannot choose where"):  # the project's context is not the default
+        get(original, token_file=cluster.admin_env["HIZO_TOKEN_FILE"])
+    run(BIN / "hizo", "context", "use", "lab")
     assert get(f"---\r\ncluster: 'lab' # comment\r\n{pipeline}\r\n") == get(pipeline) == "one"
     for text, message in {
         "cluster: 127.0.0.1:1": "have not logged in",
         f"{addrs}\nca: AAAA": "another CA",
-        "cluster: ../lab": "yaml:1",
-        "cluster: lab\ncluster: lab": "yaml:2",
-        "command: touch x": "yaml:1",
-        "pipeline: a/b\x1b[2J": "yaml:1",
+        "cluster: ../lab": "line 1 of '",
+        "cluster: lab\ncluster: lab": "line 2 of '",
+        "command: touch x": "line 1 of '",
+        "pipeline: a/b\x1b[2J": "line 1 of '",
     }.items():
         with pytest.raises(hizo.Invalid, match=message):
             get(text)
@@ -63,6 +68,27 @@ def test_a_project_file_selects_a_context_and_nothing_more(project, secret, clus
     assert get(original) == "one"
     assert renewal.stat().st_mtime == renewed
 
-    (project.parent / "hizo/current").unlink()
-    with pytest.raises(hizo.Invalid, match="cannot choose where"):
-        get(original, token_file=cluster.admin_env["HIZO_TOKEN_FILE"])
+
+def test_errors_escape_the_path_of_the_project(use, tmp_path, monkeypatch):
+    use({"HOME": str(tmp_path), "XDG_CONFIG_HOME": str(tmp_path)})
+    (folder := tmp_path / "a\x1b[2J").mkdir()
+    monkeypatch.chdir(folder)
+    for text in "cluster: lab", "command: x", "#" * 20_000:
+        (folder / ".hizo.yaml").write_text(text)
+        with pytest.raises(hizo.Invalid, match=r"a\\x1b"), hizo.Client() as client:
+            client.get("ml/db#password")
+
+
+def test_the_first_login_reaches_a_running_process(cluster, secret, use, tmp_path):
+    user, pipeline = unique("carol"), unique("ml/project")
+    cluster.hizo(f"user create {user} --password-stdin", "a long password")
+    cluster.hizo(f"pipeline create {pipeline}")
+    cluster.hizo(f"pipeline env set {pipeline} PASSWORD=hizo://{secret}#password")
+    cluster.hizo(f"pipeline allow {pipeline} user/{user}")
+    settings = {name: cluster.admin_env[name] for name in ("HIZO_ADDRS", "HIZO_CACERT")}
+    use(settings | {"HOME": str(tmp_path), "XDG_CONFIG_HOME": str(tmp_path)})
+    with hizo.Client(pipeline=pipeline) as client:
+        with pytest.raises(hizo.Error, match="hizo login"):
+            client.get(f"{secret}#password")
+        run(BIN / "hizo", "login", "--user", user, "--password-stdin", stdin="a long password")
+        assert client.get(f"{secret}#password").reveal() == "one"

@@ -152,7 +152,14 @@ func write(dir, name, text string) error {
 }
 
 // Delete removes the context, including its token.
-func (c *Context) Delete() error { return os.RemoveAll(c.dir) }
+func (c *Context) Delete() error {
+	if c.Current { // otherwise, a later context with the same name would become the default
+		if err := os.Remove(filepath.Join(c.dir, "..", "..", "current")); err != nil {
+			return err
+		}
+	}
+	return os.RemoveAll(c.dir)
+}
 
 // TokenFile returns the path of the context's token file.
 func (c *Context) TokenFile() string { return filepath.Join(c.dir, "token") }

@@ -36,7 +36,11 @@ func (c *Job) CheckExposure(s *cli.Session, uid int) error {
 	if found == nil && own {
 		path, _ := s.TokenPath() // on error, path is empty and the Stat below finds no file
 		paths := []string{path}
-		for _, saved := range cli.Store().List() {
+		store := cli.Store()
+		if store != "" {
+			paths = append(paths, filepath.Join(string(store), "token"))
+		}
+		for _, saved := range store.List() {
 			paths = append(paths, saved.TokenFile())
 		}
 		for _, path := range paths {

@@ -35,7 +35,7 @@ type slurmSetupCmd struct {
 }
 
 func (c *slurmSetupCmd) Run(s *cli.Session) error {
-	cfg, err := s.Config()
+	cfg, err := s.CredentialConfig() // the tokens of all jobs will go to this cluster
 	if err != nil {
 		return err
 	}

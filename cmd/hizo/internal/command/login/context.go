@@ -40,9 +40,10 @@ func (c *Cmd) target(s *cli.Session) (*target, error) {
 	var err error
 	t.Selection, err = s.Select()
 	switch {
-	case c.Given() || c.Workload != "":
+	case c.Given() || c.Workload != "" || c.Cert != "":
 		t.cfg, err = s.CredentialConfig()
-	case errors.Is(err, cli.ErrUnknownCluster):
+	case errors.Is(err, cli.ErrUnknownCluster) && s.Flags.TokenFile == "":
+		// With a token file, Config rejects the cluster, because login sends that file's old token.
 		t.cfg, err = c.trust(s, t.Project)
 	default:
 		t.cfg, err = s.Config()
@@ -101,6 +102,19 @@ func (c *Cmd) ttl() int64 {
 	return c.TTL.Seconds()
 }
 
+// offerDefault makes saved the default context if there is none, and if the user gave its address.
+// Token files, JWTs and key shares go to the default context, so a project file must never set it.
+func offerDefault(s *cli.Session, t *target, store contexts.Store, saved *contexts.Context) error {
+	current := store.Find(func(c *contexts.Context) bool { return c.Current })
+	if current == nil && t.Project == nil && len(s.Flags.Addrs) > 0 {
+		return store.Use(saved)
+	}
+	if current == nil || current.Name != saved.Name {
+		s.Note("to make this context the default: hizo context use %s", saved.Name)
+	}
+	return nil
+}
+
 // saveContext saves the cluster as a context, and returns the path for the token.
 func (c *Cmd) saveContext(s *cli.Session, t *target, login *hizov1.LoginResponse) (string, error) {
 	if !t.save {
@@ -117,10 +131,7 @@ func (c *Cmd) saveContext(s *cli.Session, t *target, login *hizov1.LoginResponse
 	if t.Context == nil || t.Context.Name != saved.Name {
 		s.Note("saved the address and the CA as the context %s", saved.Name)
 	}
-	// A project file must not change which cluster commands use outside of the project.
-	if t.Project == nil || len(store.List()) == 1 {
-		err = store.Use(saved)
-	}
+	err = offerDefault(s, t, store, saved)
 	if s.Flags.TokenFile != "" {
 		return s.Flags.TokenFile, err
 	}
