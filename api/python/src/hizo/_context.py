@@ -58,7 +58,8 @@ def defaults(given: Callable[[str], str]) -> dict[str, str]:
     if given("cacert"):
         contexts = [c for c in contexts if c.ca == _certificates(given("cacert"))]
     elif given("addrs") and not name:
-        contexts = [c for c in contexts if c.has_address(given("addrs"))]
+        # Other contexts may come from a project file, which can pair any address with its own CA.
+        contexts = [c for c in contexts if c.current and c.has_address(given("addrs"))]
     elif not named:
         own_credential = jwt or bool(given("token_file"))
         contexts = [_select(project, contexts, own_credential)] if project.cluster else [c for c in contexts if c.current]

@@ -55,7 +55,9 @@ func (s *Session) choose() (Selection, error) {
 	case flags.CACert != "":
 		return Selection{Context: store.Find(func(c *contexts.Context) bool { return c.HasCA(ca) })}, nil
 	case len(flags.Addrs) > 0:
-		return Selection{Context: store.Find(func(c *contexts.Context) bool { return c.HasAddr(flags.Addrs) })}, nil
+		// Other contexts may come from a project file, which can pair any address with its own CA.
+		found := store.Find(func(c *contexts.Context) bool { return c.Current && c.HasAddr(flags.Addrs) })
+		return Selection{Context: found}, nil
 	}
 	p, err := s.project()
 	if err != nil {
