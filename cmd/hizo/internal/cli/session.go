@@ -51,6 +51,10 @@ type Session struct {
 	selectErr, projectErr   error
 	selection               Selection
 	projectFile             *contexts.Project
+
+	caOnce sync.Once
+	ca     []byte // content of the --cacert file
+	caErr  error
 }
 
 // Close closes the client, if there is one.
@@ -94,7 +98,7 @@ func (s *Session) ConfigFor(addrs []string, ca []byte) client.Config {
 }
 
 // ReadCA reads the cluster's CA certificate, which is used to verify the cluster's nodes and the
-// public keys of pipelines.
+// public keys of pipelines. It reads the --cacert file only once, because that can be a pipe.
 func (s *Session) ReadCA() ([]byte, error) {
 	if s.Flags.CACert == "" {
 		chosen, err := s.Select()
@@ -107,12 +111,16 @@ func (s *Session) ReadCA() ([]byte, error) {
 		return nil, errors.New(
 			"no cluster CA configured: set HIZO_CACERT or --cacert to the file that `hizo cluster init` wrote")
 	}
-	ca, err := ReadFile(s.Flags.CACert, 1<<20)
-	if err != nil {
-		return nil, fmt.Errorf("read the cluster's CA: %w", err)
+	s.caOnce.Do(func() { s.ca, s.caErr = ReadFile(s.Flags.CACert, 1<<20) })
+	if s.caErr != nil {
+		return nil, fmt.Errorf("read the cluster's CA: %w", s.caErr)
 	}
-	return ca, nil
+	return s.ca, nil
 }
+
+// UseCA supplies the content of the --cacert file, which another process has read. Call it before
+// ReadCA.
+func (s *Session) UseCA(ca []byte) { s.caOnce.Do(func() { s.ca = ca }) }
 
 // Connect returns a client that authenticates with the token file. It contacts the cluster only if
 // a person's login is due for renewal.

@@ -3,6 +3,7 @@ package configfile
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"unicode"
 	"unicode/utf16"
@@ -30,6 +31,42 @@ func (f Format) quote(s scalar, text string, inserted []bool) (string, error) {
 		text = escapeOmegaConf(text, inserted)
 	}
 	return doubleQuote(text, f == JSON), nil
+}
+
+// Spellings returns the values as Render writes them, without the file's own text around them.
+func (f *File) Spellings(get func(Use) ([]byte, bool)) (out [][]byte) {
+	for _, s := range f.slots {
+		text, inserted, _ := s.fill(get) // Render reports the error
+		for from, to := 0, 0; from < len(text); from = to {
+			for to < len(text) && inserted[to] == inserted[from] {
+				to++
+			}
+			if !inserted[from] {
+				continue
+			}
+			end := to
+			if strings.HasPrefix(text[to-1:], "${") { // OmegaConf's escape then precedes the last byte
+				end++
+			}
+			if spelled := f.format.spell(s.indent, text[from:end]); spelled != "" {
+				out = append(out, []byte(spelled))
+			}
+		}
+	}
+	return out
+}
+
+// spell returns an inserted value as quote writes it, without quotes. It returns "" if quote fails.
+func (f Format) spell(indent, value string) string {
+	ini := f == INI || f == RawINI
+	if ini { // a value inside of a text can have space around it
+		value = strings.TrimFunc(value, isSpace)
+	}
+	text, err := f.quote(scalar{indent: indent}, value, slices.Repeat([]bool{true}, len(value)))
+	if err != nil || ini {
+		return text
+	}
+	return text[1 : len(text)-1]
 }
 
 // doubleQuote returns an ASCII string literal that is valid in YAML and TOML, or else in JSON.

@@ -15,13 +15,13 @@ type Shared struct {
 	Addrs    []string
 	CA       []byte
 	Pipeline string
+	Environ  []string // holds HTTPS_PROXY, for example
 	// Token is the run's token. It is never replaced, so a later login cannot change the identity.
 	Token string
 	// Job is set if the run has started without a token (see Job.Start). The token is then
-	// requested on first use, with these flags and this environment.
-	Job     *Job
-	Flags   cli.Globals
-	Environ []string
+	// requested on first use, with these flags.
+	Job   *Job
+	Flags cli.Globals
 }
 
 // HasFlags reports whether a login flag is given.
@@ -48,10 +48,10 @@ func (c *Job) Share(s *cli.Session) (Shared, error) {
 	if err != nil {
 		return Shared{}, err
 	}
-	out := Shared{Addrs: cfg.Addrs, CA: cfg.CA, Pipeline: cfg.Pipeline}
+	out := Shared{Addrs: cfg.Addrs, CA: cfg.CA, Pipeline: cfg.Pipeline, Environ: os.Environ()}
 	switch st, statErr := os.Stat(s.Flags.TokenFile); {
 	case c.tokens != nil && !c.tokens.loggedIn.Load():
-		out.Job, out.Flags, out.Environ = c, *s.Flags, os.Environ()
+		out.Job, out.Flags = c, *s.Flags
 	case c.tokens != nil || statErr != nil || st.Mode().IsRegular(): // reading a pipe again could block
 		out.Token, _ = s.Client.CurrentToken(s.Ctx) // without a token, each request reports client.ErrNoToken
 	}
@@ -59,8 +59,12 @@ func (c *Job) Share(s *cli.Session) (Shared, error) {
 }
 
 // Connect returns a client, and a function that keeps its token valid until the context is done.
-// If l.Job is set, Connect changes the session and the environment of this process.
+// It sets the environment of this process. If l.Job is set, it also changes the session.
 func (l Shared) Connect(s *cli.Session) (*client.Client, func(context.Context), error) {
+	for _, entry := range l.Environ {
+		key, value, _ := strings.Cut(entry, "=")
+		_ = os.Setenv(key, value) // only a malformed entry fails
+	}
 	if l.Job == nil {
 		cl, err := client.New(client.Config{
 			Addrs: l.Addrs, CA: l.CA, Pipeline: l.Pipeline, Token: client.Token(l.Token), QueueTimeout: queueTimeout,
@@ -69,11 +73,8 @@ func (l Shared) Connect(s *cli.Session) (*client.Client, func(context.Context), 
 			values.KeepToken(ctx, cl.Auth(), func(string, ...any) {}, make(chan struct{}))
 		}, err
 	}
-	for _, entry := range l.Environ {
-		key, value, _ := strings.Cut(entry, "=")
-		_ = os.Setenv(key, value) // only a malformed entry fails
-	}
 	*s.Flags, s.Pipeline = l.Flags, l.Pipeline
+	s.UseCA(l.CA)
 	cl, err := l.Job.newClient(s)
 	return cl, l.Job.KeepQuietly, err
 }

@@ -40,8 +40,12 @@ func ours(st os.FileInfo) bool { return int(st.Sys().(*syscall.Stat_t).Uid) == o
 
 // StartHelper starts the helper process, which waits for HandOver. It has its own session, and no
 // environment or standard streams. A shell starts it in the background if there is one, so that it
-// is not a child of the command, which may wait for all of its children.
+// is not a child of the command, which may wait for all of its children. PID 1 would adopt the
+// helper even then, so it starts none, and must serve the socket itself.
 func (s *Socket) StartHelper() error {
+	if os.Getpid() == 1 {
+		return nil
+	}
 	program, err := os.Executable()
 	if err != nil {
 		return err

@@ -134,7 +134,7 @@ func (j *runJob) Command(set *values.Set) (child.Command, error) {
 	}
 	cmd.Env = values.BypassProxy(cmd.Env, set)
 	if j.masks != nil {
-		cmd.Masks = j.masks.with(set)
+		cmd.Masks = j.masks.with(set, j.templates.spellings(set)...)
 		// HIZO_MASK tells the Python package to mask its process's logs before a tool captures them.
 		cmd.Env = slices.DeleteFunc(cmd.Env, func(entry string) bool { return strings.HasPrefix(entry, "HIZO_MASK=") })
 		cmd.Env = append(cmd.Env, "HIZO_MASK=1")
@@ -257,7 +257,8 @@ func (m *maskSet) dropReplaced(current [][]byte) {
 	}
 }
 
-func (m *maskSet) with(set *values.Set) *mask.Patterns {
+// with adds the values of a set and other spellings of them, and returns the patterns of all values.
+func (m *maskSet) with(set *values.Set, spellings ...[]byte) *mask.Patterns {
 	grown := m.made == nil
 	var current [][]byte
 	for _, v := range set.WithParts() {
@@ -271,6 +272,13 @@ func (m *maskSet) with(set *values.Set) *mask.Patterns {
 		}
 		m.values = append(m.values, bytes.Clone(b))
 		grown = true
+	}
+	for _, b := range spellings {
+		same := func(other []byte) bool { return bytes.Equal(other, b) }
+		if !slices.ContainsFunc(current, same) && !slices.ContainsFunc(m.values, same) {
+			m.values, grown = append(m.values, b), true
+		}
+		current = append(current, b)
 	}
 	if grown {
 		m.dropReplaced(current)

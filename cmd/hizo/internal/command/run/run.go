@@ -32,7 +32,7 @@ type Cmd struct {
 	AllowReserved bool         `group:"variables" help:"Allow setting PATH, HOME, LD_*, LC_* and other variables that control which code runs."`
 
 	SecretFile []string `group:"files" sep:"none" placeholder:"NAME=hizo://VAULT/PATH#FIELD" help:"Write a value to an in-memory file (tmpfs) and set the variable to its path. The file is removed when the command exits. On macOS and Windows, the file is on disk."`
-	SecretFD   []string `group:"files" name:"secret-fd" sep:"none" placeholder:"NAME=hizo://VAULT/PATH#FIELD" help:"Pass a value as an unnamed open file and set the variable to its path (/proc/PID/fd/N)."`
+	SecretFD   []string `group:"files" name:"secret-fd" sep:"none" placeholder:"NAME=hizo://VAULT/PATH#FIELD" help:"Pass a value as an unnamed open file and set the variable to its path (/proc/PID/fd/N). The path ends with the command's main process. If subprocesses need the file, use --secret-file and wait for them."`
 	IDToken    []string `group:"files" name:"id-token" sep:"none" placeholder:"[NAME=]AUDIENCE" help:"Keep a valid ID token for the pipeline in an in-memory file. The variable NAME holds its path (default: HIZO_ID_TOKEN_FILE)."`
 	SecretDir  string   `group:"files" type:"path" placeholder:"DIR" help:"Directory in memory (tmpfs) for --secret-file (default: XDG_RUNTIME_DIR, /run/user/UID or /dev/shm)."`
 	SecretMode string   `group:"files" default:"0400" placeholder:"MODE" help:"File mode for --secret-file and --secret-fd."`
@@ -123,7 +123,8 @@ func (c *Cmd) Run(s *cli.Session) error {
 	if b.Active() && exposed != nil {
 		s.Note("hizo: this guards against accidents, not against hostile code (see --untrusted): %v", exposed)
 	}
-	if !c.Mask && !job.wants.Consumer && !job.hasFiles() && !source.Leased() {
+	servesAsInit := os.Getpid() == 1 && socket.socket != nil // see runsocket.Socket.StartHelper
+	if !c.Mask && !job.wants.Consumer && !job.hasFiles() && !source.Leased() && !servesAsInit {
 		socket.handOver()
 		cmd, err := job.Command(set)
 		if err != nil {
@@ -167,6 +168,7 @@ func (c *Cmd) supervise(
 		if err := job.placeTemplates(s.Note); err != nil {
 			return child.Status{}, err
 		}
+		defer job.templates.warnOfWrites(dir, s.Note)
 		stop, err := job.keepIDTokens(s, dir)
 		defer stop()
 		if err != nil {

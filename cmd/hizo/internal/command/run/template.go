@@ -4,11 +4,13 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"io/fs"
 	"maps"
 	"os"
 	"path/filepath"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/hizo/hizo/api/name"
@@ -39,6 +41,8 @@ type templates struct {
 	names map[string]string           // name in the values.Set, by reference or ciphertext
 	own   map[string]bool             // names in the values.Set that are not variables of the command
 
+	written map[string]os.FileInfo // the copies as update left them, by the original's absolute path
+
 	format configfile.Format // from --template-format
 	hydra  bool              // whether the command has one of hydraDirFlags
 	// hydraSaves is true unless an argument or a file mentions Hydra's setting output_subdir.
@@ -57,6 +61,7 @@ type template struct {
 func (c *Cmd) addTemplates(job *runJob) error {
 	t := &job.templates
 	t.files, t.names, t.own = map[string]*configfile.File{}, map[string]string{}, map[string]bool{}
+	t.written = map[string]os.FileInfo{}
 	t.format, t.hydraSaves = configfile.Format(c.TemplateFormat), true
 	for _, arg := range job.argv {
 		flag, _, _ := strings.Cut(arg, "=")
@@ -286,10 +291,22 @@ func (j *runJob) redirectArguments(dirs map[string]bool, note func(format string
 
 // render returns the content of the copy of a file.
 func (t *templates) render(abs string, set *values.Set) ([]byte, error) {
-	return t.files[abs].Render(func(use configfile.Use) ([]byte, bool) {
+	return t.files[abs].Render(t.lookup(set))
+}
+
+func (t *templates) lookup(set *values.Set) func(configfile.Use) ([]byte, bool) {
+	return func(use configfile.Use) ([]byte, bool) {
 		v, ok := set.Get(t.names[use.Text])
 		return v.Bytes.Reveal(), ok
-	})
+	}
+}
+
+// spellings returns the values as they are written in the copies.
+func (t *templates) spellings(set *values.Set) (out [][]byte) {
+	for _, f := range t.files {
+		out = append(out, f.Spellings(t.lookup(set))...)
+	}
+	return out
 }
 
 // size returns the bytes that the copies need, or an error if one of them cannot be rendered.
@@ -323,8 +340,40 @@ func (t *templates) update(dir *ramdir.Dir, set *values.Set, mode os.FileMode) e
 		if err == nil {
 			err = os.Rename(dir.Path(scratch), copyPath(dir, abs))
 		}
+		if err == nil {
+			t.written[abs], _ = os.Lstat(copyPath(dir, abs)) // nil if the command has removed the copy
+		}
 		clear(content)
 		errs = append(errs, err)
 	}
 	return errors.Join(errs...)
+}
+
+// warnOfWrites names the files that the command has created or changed among the copies. They are
+// removed with the copies, and cannot be saved, because they may hold secrets.
+func (t *templates) warnOfWrites(dir *ramdir.Dir, note func(format string, args ...any)) {
+	const maxNames = 10
+	copies := map[string]os.FileInfo{}
+	for abs, info := range t.written {
+		copies[copyPath(dir, abs)] = info
+	}
+	var lost []string
+	root := copyPath(dir, "")
+	_ = filepath.Walk(root, func(path string, now fs.FileInfo, err error) error { // the function never fails
+		if err == nil && now.Mode().IsRegular() && !unchanged(copies[path], now) {
+			lost = append(lost, strconv.Quote(strings.TrimPrefix(path, root)))
+		}
+		return nil
+	})
+	if len(lost) > maxNames {
+		lost = append(lost[:maxNames], fmt.Sprintf("and %d more", len(lost)-maxNames))
+	}
+	if len(lost) > 0 {
+		note("warning: the command wrote to the in-memory copy of a --template path, so these files are not saved: %s. Write output to another directory", strings.Join(lost, ", "))
+	}
+}
+
+func unchanged(before, now os.FileInfo) bool {
+	return before != nil && os.SameFile(before, now) && before.Size() == now.Size() &&
+		before.ModTime().Equal(now.ModTime())
 }
