@@ -20,7 +20,11 @@ func TestMutex(t *testing.T) {
 			t.Fatalf("locking a held mutex: %v", err)
 		}
 		time.AfterFunc(time.Second, m.Unlock)
+		start := time.Now()
 		m.Lock()
+		if waited := time.Since(start); waited != time.Second {
+			t.Errorf("Lock returned after %v, but the mutex was held for a second", waited)
+		}
 		m.Unlock()
 		if err := m.LockContext(ctx); err != nil {
 			t.Fatalf("locking a free mutex after the deadline: %v", err)
