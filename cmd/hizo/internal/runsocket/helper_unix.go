@@ -131,7 +131,6 @@ func RunHelper(s *cli.Session) error {
 		}
 		remove(h.Path)
 	}()
-	go sweep(h.Path)
 	(&Server{Scope: h.Scope}).Serve(ctx, l, cluster, keep)
 	return nil
 }

@@ -114,6 +114,7 @@ const keepAfter = 20 * time.Second
 
 // Serve serves until ctx is done. The keep function renews the client's token.
 func (s *Server) Serve(ctx context.Context, l net.Listener, cluster *client.Client, keep func(context.Context)) {
+	go Sweep(time.Hour) // the age keeps a burst of runs from connecting to each other
 	s.cluster = cluster
 	go func() {
 		if values.Sleep(ctx, keepAfter) {

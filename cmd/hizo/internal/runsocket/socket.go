@@ -3,6 +3,7 @@ package runsocket
 import (
 	"bufio"
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -39,9 +40,14 @@ type Socket struct {
 	helper *os.File // connection to the helper process, or nil
 }
 
+// parents returns the directories that can hold a socket's directory, best first.
+func parents() []string {
+	return []string{"/dev/shm", "/tmp", cmp.Or(os.Getenv("XDG_RUNTIME_DIR"), os.TempDir()), os.TempDir()}
+}
+
 // Listen creates a socket.
 func Listen() (_ *Socket, err error) {
-	for _, parent := range []string{"/dev/shm", "/tmp", os.Getenv("XDG_RUNTIME_DIR"), os.TempDir()} {
+	for _, parent := range parents() {
 		var dir string
 		if dir, err = os.MkdirTemp(parent, dirPrefix); err != nil {
 			continue
@@ -104,19 +110,26 @@ func remove(path string) {
 	_ = os.Remove(filepath.Dir(path))
 }
 
-// sweep removes the sockets of killed runs next to the given one. It skips new directories, whose
-// run may not be listening yet.
-func sweep(own string) {
-	dirs, _ := filepath.Glob(filepath.Join(filepath.Dir(filepath.Dir(own)), dirPrefix+"*"))
-	for _, dir := range dirs {
-		if st, err := os.Lstat(dir); err != nil || !st.IsDir() || time.Since(st.ModTime()) < time.Hour || !ours(st) {
-			continue
-		}
-		path := filepath.Join(dir, fileName)
-		if conn, err := net.Dial("unix", path); err == nil {
-			conn.Close()
-		} else if runtime.GOOS == "linux" && errors.Is(err, syscall.ECONNREFUSED) { // elsewhere also a full backlog
-			remove(path)
+// Sweep removes the sockets of killed runs that started at least minAge ago: those of this user,
+// or of all users if this is root. It connects to each such socket to see whether it is in use, and
+// does nothing on systems other than Linux, where a full backlog looks like a closed socket.
+func Sweep(minAge time.Duration) {
+	if runtime.GOOS != "linux" {
+		return
+	}
+	for _, parent := range parents() {
+		dirs, _ := filepath.Glob(filepath.Join(parent, dirPrefix+"*"))
+		for _, dir := range dirs {
+			// A run writes clusterFile only after it has started to listen.
+			st, err := os.Lstat(filepath.Join(dir, clusterFile))
+			if err != nil || time.Since(st.ModTime()) < minAge || !ours(st) && os.Geteuid() != 0 {
+				continue
+			}
+			if conn, err := net.Dial("unix", filepath.Join(dir, fileName)); err == nil {
+				conn.Close()
+			} else if errors.Is(err, syscall.ECONNREFUSED) {
+				_ = os.RemoveAll(dir) // unlike remove, this follows no symbolic link of another user
+			}
 		}
 	}
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/joblogin"
 	"github.com/hizo/hizo/cmd/hizo/internal/launch"
 	"github.com/hizo/hizo/cmd/hizo/internal/ramdir"
+	"github.com/hizo/hizo/cmd/hizo/internal/runsocket"
 	"github.com/hizo/hizo/cmd/hizo/internal/slurm"
 )
 
@@ -146,4 +147,7 @@ func (c *slurmEpilogCmd) revoke(ctx context.Context, job slurm.Job) error {
 
 type slurmSweepCmd struct{}
 
-func (*slurmSweepCmd) Run() error { return ramdir.Sweep() }
+func (*slurmSweepCmd) Run() error {
+	runsocket.Sweep(0)
+	return ramdir.Sweep()
+}
