@@ -101,7 +101,10 @@ func (k *jobSocket) describeCluster() error {
 	if err != nil {
 		return err
 	}
-	flags := k.session.Flags
+	flags := *k.session.Flags
+	if st, err := os.Stat(flags.CACert); err == nil && !st.Mode().IsRegular() {
+		flags.CACert = "" // the command cannot read a pipe again
+	}
 	for key, value := range map[string]string{
 		"HIZO_CONTEXT": flags.Context, "HIZO_CACERT": flags.CACert, "HIZO_ADDRS": strings.Join(flags.Addrs, ","),
 	} {
