@@ -403,7 +403,7 @@ func (n *node) wait() int {
 // log returns everything that the node has printed, across restarts.
 func (n *node) log() string {
 	data, err := os.ReadFile(n.path("log"))
-	if err != nil {
+	if err != nil && !os.IsNotExist(err) { // a node that has never started has an empty log
 		return err.Error()
 	}
 	return string(data)
