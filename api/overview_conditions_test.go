@@ -233,7 +233,7 @@ func TestOverviewNamesNodeFaultsWhileTheyLast_Slow(t *testing.T) {
 	awaitItems(t, c)
 }
 
-// A node's finding stays listed after it stops leading, and after it restarts.
+// The status still lists a tampered node after that node stops leading, and after it restarts.
 func TestTamperedNodesAreListedUnderAnyLeader(t *testing.T) {
 	t.Parallel()
 	c := apitest.Start(t, apitest.Options{Options: clustertest.Options{Nodes: 3}})

@@ -53,7 +53,8 @@ func (n *Node) ReportServices(check func() *Services) {
 // check. The note is written to disk within two seconds, so that it survives a restart.
 func (n *Node) ReportForged() { n.self.lastForged.Store(n.cfg.Clock().UnixMilli()) }
 
-// loadForged restores the note of ReportForged. A missing or damaged file counts as no note.
+// loadForged reads the time at which this node last found a forged record, so that the status still
+// reports it after a restart. It ignores a missing or damaged file.
 func (n *Node) loadForged() {
 	text, _ := os.ReadFile(n.replica.Path(forgedFile))
 	if at, err := strconv.ParseInt(string(text), 10, 64); err == nil {

@@ -124,6 +124,9 @@ func (s *socket) getSecret(w http.ResponseWriter, r *http.Request, peer *peerCon
 			a.Fields[field] = sockapi.Encode(value)
 		}
 	}
+	if s.allows != nil && len(a.Fields) == 0 {
+		return sockapi.Denied("the enclosing `hizo run` has no field of this version of %s", secret)
+	}
 	sockapi.Reply(w, http.StatusOK, a)
 	return nil
 }

@@ -139,7 +139,8 @@ func (m *Masker) suspend(t candidate) {
 	m.waiting = append(m.waiting, t)
 }
 
-// resume continues the candidates of the previous line that c extends.
+// resume looks for partial matches that a line break interrupted, and continues those whose next
+// byte is c. pos is the offset of c in the output.
 func (m *Masker) resume(c byte, pos int64) {
 	for _, t := range m.waiting {
 		if !t.nextLine || pos-t.to > maxGap || len(m.running) >= maxCandidates {

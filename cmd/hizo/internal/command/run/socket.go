@@ -95,7 +95,7 @@ func (k *jobSocket) scope() runsocket.Scope {
 	return scope
 }
 
-// handOver lets the helper process serve the socket.
+// handOver sends the run's login to the helper process, which then serves the socket.
 func (k *jobSocket) handOver() {
 	if k.socket == nil {
 		return

@@ -17,6 +17,11 @@ import (
 // accepts lists of hosts and schemes such as jdbc:postgresql.
 var urlWithPassword = regexp.MustCompile(`^([A-Za-z][\w+.:-]*://)([^\s:/?#]*):([^\s/?#]+)@([^\s@]+)$`)
 
+// publicRemainder matches hosts and a path, followed only by parameters that hold no credential.
+var publicRemainder = regexp.MustCompile(`(?i)^[^?#;&=]*(?:[?&;](?:sslmode|sslrootcert|ssl|tls|ssl_cert_reqs|charset|` +
+	`schema|db|database|driver|timeout|connect_timeout|application_name|target_session_attrs|authSource|replicaSet|` +
+	`retryWrites|w)=[^?#;&=]*)*$`)
+
 // splitURL is a URL whose credentials are stored in a secret of their own, under the field names
 // that rotations use.
 type splitURL struct {
@@ -26,12 +31,12 @@ type splitURL struct {
 }
 
 // split splits the URL in a field of a secret. It returns false if the value is not a URL with a
-// password, or if the rest of it holds another credential, because a pipeline stores that rest
+// password, or if the rest of it could hold another credential, because a pipeline stores that rest
 // unencrypted.
 func split(secret cli.SecretName, field string, value []byte) (u splitURL, ok bool) {
 	m := urlWithPassword.FindStringSubmatch(string(value))
 	if _, err := name.Variable(field); err != nil || m == nil || name.ReservedVariable(strings.ToUpper(field)) ||
-		len(mask.Parts([]byte(m[1]+m[4]))) > 0 ||
+		!publicRemainder.MatchString(m[4]) || len(mask.Parts([]byte(m[1]+m[4]))) > 0 ||
 		u.secret.UnmarshalText([]byte(secret.String()+"/"+strings.ToLower(field))) != nil {
 		return u, false
 	}
