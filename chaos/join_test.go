@@ -4,16 +4,14 @@ import (
 	"crypto/sha256"
 	"encoding/base64"
 	"fmt"
-	"math/rand/v2"
-	"net"
 	"os"
-	"strconv"
 	"strings"
 	"syscall"
 	"testing"
 	"time"
 
 	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/transport/freeport"
 )
 
 // joiner returns a node that is not a member yet. The node uses the software seal, so that it runs
@@ -25,40 +23,19 @@ func (l *testbed) joiner(name string) *node {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		l.t.Fatal(err)
 	}
-	ports := freePorts(l.t, 2)
-	n := &node{testbed: l, name: name, dir: dir, addr: "127.0.0.1:" + ports[0]}
+	n := &node{testbed: l, name: name, dir: dir, addr: freeport.Addr()}
 	config := fmt.Sprintf(`node: %s
 data_dir: %s
 clients: {listen: %s}
-peers: {listen: 127.0.0.1:%s}
+peers: {listen: %s}
 seal: {type: software, software: {file: %s}}
 join: {token_file: %s}
 development: true
-`, name, n.path("data"), n.addr, ports[1], n.path("key"), n.path("join-token"))
+`, name, n.path("data"), n.addr, freeport.Addr(), n.path("key"), n.path("join-token"))
 	if err := os.WriteFile(n.path("config.yaml"), []byte(config), 0o600); err != nil {
 		l.t.Fatal(err)
 	}
 	return n
-}
-
-// freePorts returns unused ports below the ephemeral range. Tests run in parallel, and a port is
-// not reserved until its node binds it, so each call starts its search at a different port.
-func freePorts(t *testing.T, n int) (ports []string) {
-	t.Helper()
-	for range 100 {
-		p := 2000 + rand.IntN(7900)
-		if len(ports) == n {
-			break
-		}
-		if l, err := net.Listen("tcp", "127.0.0.1:"+strconv.Itoa(p)); err == nil {
-			l.Close()
-			ports = append(ports, strconv.Itoa(p))
-		}
-	}
-	if len(ports) < n {
-		t.Fatal("no free ports")
-	}
-	return ports
 }
 
 // identity returns the fingerprint of a node's key, and creates the key if necessary.

@@ -292,13 +292,9 @@ func TestSpliceEndsWithTheClient(t *testing.T) {
 func TestSpliceOfADeadLeader(t *testing.T) {
 	var dir members
 	n0 := listen(t, "n0", &dir)
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	_ = ln.Close()
-	dir.put(Peer{ID: "n1", Addr: ln.Addr().String(), Key: [32]byte{1}})
-	for _, port := range []string{"", ln.Addr().String()} {
+	const closed = "127.0.0.1:1"
+	dir.put(Peer{ID: "n1", Addr: closed, Key: [32]byte{1}})
+	for _, port := range []string{"", closed} {
 		s := splicer(t, n0, &leadership{id: "n1", port: port}, 0)
 		serve(s, name("0"))
 		ended(t, "a client of a dead leader", tcp(t, s.Addr()))

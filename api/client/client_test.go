@@ -324,16 +324,12 @@ func TestInitIsSentOnce(t *testing.T) {
 
 func TestUnreachable(t *testing.T) {
 	ca := newAuthority(t)
-	lis, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	lis.Close() // leaves a port on which nothing listens
+	const closed = "127.0.0.1:1"
 	c := newClient(t, ca, func(cfg *client.Config) {
-		cfg.Addrs = []string{lis.Addr().String()}
+		cfg.Addrs = []string{closed}
 		cfg.Patience = 50 * time.Millisecond
 	})
-	_, err = c.Secrets().Put(t.Context(), &hizov1.PutRequest{})
+	_, err := c.Secrets().Put(t.Context(), &hizov1.PutRequest{})
 	if !client.IsReason(err, client.ReasonUnreachable) {
 		t.Errorf("a request that was never sent ended as %T: %v", err, err)
 	}

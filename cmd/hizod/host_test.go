@@ -26,8 +26,8 @@ import (
 
 	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/hizov1"
-	"github.com/hizo/hizo/cmd/hizod/internal/dev"
 	"github.com/hizo/hizo/crypto/testenv"
+	"github.com/hizo/hizo/transport/freeport"
 )
 
 var buildClient = sync.OnceValues(func() (string, error) { return testenv.Build(buildDir, "hizo") })
@@ -274,7 +274,7 @@ func TestHostEvents_Slow(t *testing.T) {
 	if code := setup.exitCode(); code != 0 {
 		t.Fatalf("hizod dev: %v", setup.ProcessState)
 	}
-	ports, err := dev.FreePorts(1)
+	ports, err := freeport.Range(1)
 	h.must(err)
 	observe := fmt.Sprint("127.0.0.1:", ports[0])
 	h.write("node.yaml", regexp.MustCompile(`(?m)^observe:.*\n( .*\n)*`).ReplaceAllString(h.read("c/nodes/1/config.yaml"),
@@ -430,7 +430,7 @@ func TestReload(t *testing.T) {
 	t.Parallel()
 	testenv.Programs(t, "openssl")
 	h := newHost(t)
-	ports, err := dev.FreePorts(4)
+	ports, err := freeport.Range(4)
 	h.must(err)
 	configure := func(level string) {
 		h.write("node.yaml", fmt.Sprintf(`{node: n1, data_dir: %s/data, seal: {type: software}, disk: {reserve_mib: 0},

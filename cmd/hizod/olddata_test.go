@@ -29,6 +29,7 @@ import (
 	"github.com/hizo/hizo/cmd/hizod/internal/dev"
 	"github.com/hizo/hizo/cmd/hizod/internal/reload"
 	"github.com/hizo/hizo/cmd/hizod/internal/sharefile"
+	"github.com/hizo/hizo/transport/freeport"
 )
 
 // TestOldData checks that this build can read the data that earlier hizod versions stored: the
@@ -127,7 +128,7 @@ func unpack(t *testing.T, archive string) *oldCluster {
 // in the archive expires.
 func (c *oldCluster) nodeConfig(t *testing.T, data string) *config.Config {
 	t.Helper()
-	ports, err := dev.FreePorts(2)
+	ports, err := freeport.Range(2)
 	if err != nil {
 		t.Fatal(err)
 	}

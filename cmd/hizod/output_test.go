@@ -16,9 +16,9 @@ import (
 
 	"github.com/alecthomas/kong"
 
-	"github.com/hizo/hizo/cmd/hizod/internal/dev"
 	"github.com/hizo/hizo/crypto/seal/swtpm"
 	"github.com/hizo/hizo/crypto/testenv"
+	"github.com/hizo/hizo/transport/freeport"
 )
 
 // quiet is an output that discards the result of a command.
@@ -87,7 +87,7 @@ func TestCommandsPrintJSON_Slow(t *testing.T) {
 	defer chip.Close()
 	probe := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
 	defer probe.Close()
-	ports, err := dev.FreePorts(3)
+	ports, err := freeport.Range(3)
 	must(err)
 
 	dir := t.TempDir()

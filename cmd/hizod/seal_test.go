@@ -12,10 +12,10 @@ import (
 	"time"
 
 	"github.com/hizo/hizo/cmd/hizod/internal/config"
-	"github.com/hizo/hizo/cmd/hizod/internal/dev"
 	"github.com/hizo/hizo/crypto/seal/softhsm"
 	"github.com/hizo/hizo/crypto/seal/softhsm/quirktest"
 	"github.com/hizo/hizo/crypto/secret"
+	"github.com/hizo/hizo/transport/freeport"
 )
 
 // tokenNode is the only node of a stopped development cluster. Package quirktest wraps its PKCS #11
@@ -155,7 +155,7 @@ func TestTokenThatOnlySignsGetsNothing(t *testing.T) {
 	n.must(err)
 	n.module = quirktest.Build(t, token.Module)
 	n.module.Set("no-gcm", "no-hmac")
-	ports, err := dev.FreePorts(2)
+	ports, err := freeport.Range(2)
 	n.must(err)
 	for _, join := range []string{"", "join: {token_file: /run/hizo/join-token}\n"} {
 		data := t.TempDir()

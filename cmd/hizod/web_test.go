@@ -19,9 +19,9 @@ import (
 	"time"
 
 	"github.com/hizo/hizo/cmd/hizod/internal/config"
-	"github.com/hizo/hizo/cmd/hizod/internal/dev"
 	"github.com/hizo/hizo/cmd/hizod/internal/reload"
 	"github.com/hizo/hizo/crypto/testenv"
+	"github.com/hizo/hizo/transport/freeport"
 )
 
 func TestWebConfig(t *testing.T) {
@@ -69,7 +69,7 @@ func TestWebWithTheCompanysCertificate(t *testing.T) {
 		must(err)
 		return out
 	}
-	ports, err := dev.FreePorts(3)
+	ports, err := freeport.Range(3)
 	must(err)
 	path := filepath.Join(dir, "config.yaml")
 	must(os.WriteFile(path,

@@ -6,13 +6,14 @@ import (
 	"bytes"
 	"encoding/json"
 	"fmt"
-	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/hizo/hizo/transport/freeport"
 )
 
 // fixture gives the test's commands their own podman storage, networks and settings.
@@ -58,7 +59,7 @@ func newFixture(t *testing.T) *fixture {
 	w.env = append(os.Environ(), "CONTAINERS_STORAGE_CONF="+storage, "CONTAINERS_CONF="+containers,
 		"ARCHIVE="+archive(t), "COMPOSE=podman-compose", "ENGINE=podman", "HIZO_CLUSTER_DIR="+w.dir)
 	for _, node := range []string{"N1", "N2", "N3"} {
-		w.env = append(w.env, "HIZO_PORT_"+node+"="+freePort(t))
+		w.env = append(w.env, "HIZO_PORT_"+node+"="+strings.TrimPrefix(freeport.Addr(), "127.0.0.1:"))
 	}
 	return w
 }
@@ -80,16 +81,6 @@ func archive(t *testing.T) string {
 		}
 	}
 	return path
-}
-
-func freePort(t *testing.T) string {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer l.Close()
-	_, port, _ := net.SplitHostPort(l.Addr().String())
-	return port
 }
 
 // try runs a command and returns its standard output. The error includes its standard error.

@@ -24,10 +24,10 @@ postgres_installed() { postgres_bin >/dev/null; }
 
 pgbouncer_installed() { pgbouncer_bin >/dev/null; }
 
-# unused_port prints a port at which nothing listens, below those that outgoing connections get.
+# unused_port prints a port at which nothing listens, below those of `hizod dev` and of outgoing connections.
 unused_port() {
   local port
-  while port=$((20000 + SRANDOM % 12000)) && (: <"/dev/tcp/127.0.0.1/$port") 2>/dev/null; do :; done
+  while port=$((2000 + SRANDOM % 8000)) && (: <"/dev/tcp/127.0.0.1/$port") 2>/dev/null; do :; done
   echo "$port"
 }
 
@@ -41,7 +41,7 @@ postgres_as() {
 }
 
 postgres_start() {
-  local bin try
+  local bin
   bin=$(postgres_bin) || return 1
   postgres_dir=$(mktemp -d /tmp/hizo-demo-postgres.XXXXXX)
   if [ "$(id -u)" -eq 0 ]; then chown postgres:postgres "$postgres_dir"; fi
@@ -51,8 +51,8 @@ postgres_start() {
     rm -rf -- "$postgres_dir"
     return 1
   fi
-  for try in 1 2 3 4 5; do # the random port may be in use
-    PGPORT=$((20000 + (RANDOM * 7 + $$ + try) % 12000))
+  for _ in 1 2 3 4 5; do # the random port may be in use
+    PGPORT=$(unused_port)
     if postgres_as "$bin/pg_ctl" --pgdata "$postgres_dir/data" --log "$postgres_log" --silent --wait --timeout 60 \
       --options "-p $PGPORT -c listen_addresses=127.0.0.1 -c unix_socket_directories=$postgres_dir -c fsync=off -c log_statement=all -c log_connections=on" \
       start >/dev/null 2>&1 9>&-; then

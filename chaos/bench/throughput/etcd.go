@@ -17,6 +17,7 @@ import (
 	"google.golang.org/protobuf/types/known/emptypb"
 
 	"github.com/hizo/hizo/chaos/bench/internal/baseline"
+	"github.com/hizo/hizo/transport/freeport"
 )
 
 // etcdCluster is a cluster of three etcd processes on this machine, with TLS for peers and clients.
@@ -51,8 +52,8 @@ func startEtcd(ctx context.Context, dir string, o options) (_ *etcdCluster, err 
 	const nodes = 3
 	var clients, peers, initial []string
 	for i := range nodes {
-		clients = append(clients, baseline.FreePort())
-		peers = append(peers, baseline.FreePort())
+		clients = append(clients, freeport.Addr())
+		peers = append(peers, freeport.Addr())
 		initial = append(initial, fmt.Sprintf("e%d=https://%s", i+1, peers[i]))
 	}
 	for i := range nodes {

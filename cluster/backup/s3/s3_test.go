@@ -23,6 +23,7 @@ import (
 	"github.com/hizo/hizo/cluster/backup"
 	"github.com/hizo/hizo/cluster/backup/s3"
 	"github.com/hizo/hizo/crypto/testenv"
+	"github.com/hizo/hizo/transport/freeport"
 )
 
 const secretKey = "canary-s3-secret-key"
@@ -42,12 +43,7 @@ func server(t *testing.T) s3.Config {
 			t.Fatal(err)
 		}
 	}
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	addr := l.Addr().String()
-	l.Close()
+	addr := freeport.Addr()
 	var said bytes.Buffer
 	cmd := exec.Command(binary, "--port", addr, "--cert", cert, "--key", key, "posix", "--sidecar",
 		filepath.Join(dir, "meta"), filepath.Join(dir, "data"))

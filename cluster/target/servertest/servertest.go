@@ -24,20 +24,18 @@ package servertest
 import (
 	"errors"
 	"fmt"
-	mathrand "math/rand/v2"
-	"net"
 	"os"
 	"os/exec"
 	"os/user"
 	"path/filepath"
 	"slices"
 	"strconv"
-	"sync"
 	"syscall"
 	"testing"
 	"time"
 
 	"github.com/hizo/hizo/crypto/testenv"
+	"github.com/hizo/hizo/transport/freeport"
 )
 
 // Timeout is the time limit for every wait in this package. It is long, because machines that run
@@ -158,26 +156,11 @@ func (a account) run(path string, args ...string) error {
 	return nil
 }
 
-// claims holds the UDP sockets of FreePort, which the garbage collector would otherwise close.
-var claims sync.Map
-
-// FreePort returns a free TCP port. The port is below Linux's ephemeral range, so that no outgoing
-// connection takes it while the server restarts. FreePort binds the same UDP port until the process
-// exits, so that no other test, and no `hizod dev`, chooses the port while the server is stopped.
-func FreePort() (port int, err error) {
-	for range 100 {
-		port = 10_000 + mathrand.N(22_000)
-		address := net.JoinHostPort(Host, strconv.Itoa(port))
-		var claim net.PacketConn
-		if claim, err = net.ListenPacket("udp4", address); err != nil {
-			continue
-		}
-		var l net.Listener
-		if l, err = net.Listen("tcp4", address); err == nil {
-			claims.Store(port, claim)
-			return port, l.Close()
-		}
-		claim.Close()
+// FreePort returns a port that no other test chooses, even while its server is stopped.
+func FreePort() (int, error) {
+	ports, err := freeport.Range(1)
+	if err != nil {
+		return 0, err
 	}
-	return 0, err
+	return ports[0], nil
 }

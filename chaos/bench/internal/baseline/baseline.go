@@ -3,7 +3,6 @@ package baseline
 
 import (
 	"crypto/x509"
-	"net"
 	"os"
 	"os/exec"
 	"strings"
@@ -52,16 +51,6 @@ func VersionOf(program string) (string, error) {
 	line, _, _ := strings.Cut(string(out), "\n")
 	line, _, _ = strings.Cut(strings.Replace(line, ",", " (", 1), " (")
 	return strings.Replace(line, " Version:", "", 1), err
-}
-
-// FreePort returns an unused address on 127.0.0.1.
-func FreePort() string {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		panic(err) // the benchmark cannot run without a free port
-	}
-	defer l.Close()
-	return l.Addr().String()
 }
 
 // Pool returns a pool with the given CA certificates.

@@ -12,6 +12,8 @@ import (
 	"path/filepath"
 	"strings"
 	"time"
+
+	"github.com/hizo/hizo/transport/freeport"
 )
 
 // Vault is a three-process Vault or OpenBao cluster with Raft storage, TLS and a file audit device.
@@ -31,7 +33,7 @@ type Object = map[string]any
 
 // StartVault starts a cluster in dir, which it deletes first. The caller must call Kill.
 func StartVault(ctx context.Context, program, dir string) (_ *Vault, err error) {
-	v := &Vault{Addrs: []string{FreePort(), FreePort(), FreePort()}}
+	v := &Vault{Addrs: []string{freeport.Addr(), freeport.Addr(), freeport.Addr()}}
 	if v.Version, err = VersionOf(program); err != nil {
 		return nil, err
 	}
@@ -65,7 +67,7 @@ func (v *Vault) NewClient() *http.Client {
 func (v *Vault) isOpenBao() bool { return strings.HasPrefix(v.Version, "OpenBao") }
 
 func (v *Vault) startNode(program, dir, addr string) error {
-	peers := FreePort()
+	peers := freeport.Addr()
 	config := fmt.Sprintf(`api_addr = "https://%s"
 cluster_addr = "https://%s"
 disable_mlock = true

@@ -22,6 +22,7 @@ import (
 	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/crypto/testenv"
+	"github.com/hizo/hizo/transport/freeport"
 )
 
 var (
@@ -220,11 +221,9 @@ func testAWS(s *site) {
 		s.must(s.Engineer.Secrets().Put(s.t.Context(), &hizov1.PutRequest{Vault: s.vault, Path: "s3", Fields: fields}))
 	}
 	start := func(user int) (addr, token string) {
-		l, err := net.Listen("tcp", "127.0.0.1:0")
-		s.must(nil, err)
-		l.Close()
+		listen := freeport.Addr()
 		h := s.host(s.workload.Client, allowing("'*'")+
-			fmt.Sprintf("aws: {listen: '%s', secret: aws/s3, token_file: t, users: ['%d']}", l.Addr(), user))
+			fmt.Sprintf("aws: {listen: '%s', secret: aws/s3, token_file: t, users: ['%d']}", listen, user))
 		if st, err := os.Stat(h.cfg.AWS.TokenFile); err != nil || st.Mode() != 0o600 {
 			s.t.Errorf("the token file: %v, %v", st, err)
 		}

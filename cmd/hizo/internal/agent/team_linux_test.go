@@ -17,6 +17,7 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/vaultapi/kv"
 	"github.com/hizo/hizo/api/vaultapi/wire"
+	"github.com/hizo/hizo/transport/freeport"
 )
 
 // The tables hold a valid request for each route of the agent. In a request, {v} is a vault and {s}
@@ -98,14 +99,12 @@ var varying = regexp.MustCompile(
 
 // sendEveryRoute starts an agent, and returns its responses to the requests for a vault, by route.
 func (s *site) sendEveryRoute(vault string, secrets []string) map[string]string {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	s.must(nil, err)
-	l.Close()
+	listen := freeport.Addr()
 	h := s.host(s.workload.Client, fmt.Sprintf(`
 variables: {PW: 'hizo://%s#password'}
 socket: {path: s, allow: [{user: '%d', secrets: ['*'], variables: [PW]}]}
 vault_api: {socket: v, forward_writes: true}
-aws: {listen: '%s', secret: %s/s3, token_file: t}`, s.db, os.Getuid(), l.Addr(), vault))
+aws: {listen: '%s', secret: %s/s3, token_file: t}`, s.db, os.Getuid(), listen, vault))
 	h.soon("GET /v1/values/PW", "200 OK")
 	h.worker("a")
 	token, err := os.ReadFile(h.cfg.AWS.TokenFile)

@@ -17,6 +17,7 @@ import (
 	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/cmd/internal/atomicfile"
+	"github.com/hizo/hizo/transport/freeport"
 )
 
 const (
@@ -44,7 +45,7 @@ func (c *localCluster) start(ctx context.Context) error {
 			if err != nil {
 				return err
 			}
-			if p, err := strconv.Atoi(port); err != nil || !portFree(p) {
+			if p, err := strconv.Atoi(port); err != nil || !freeport.IsFree(p) {
 				return fmt.Errorf("node %s: another program uses %s: stop that program, or use another --dir", n.Name,
 					addr)
 			}
@@ -74,7 +75,16 @@ func (c *localCluster) stop() error {
 }
 
 // bringUp returns when all nodes are unsealed members of the cluster.
-func (c *localCluster) bringUp(ctx context.Context) error {
+func (c *localCluster) bringUp(ctx context.Context) (err error) {
+	defer func() {
+		// A call to a node that has exited only reports an unreachable address. The log has the cause.
+		for _, n := range c.nodes {
+			if err != nil && !n.running() {
+				err = n.failure()
+				return
+			}
+		}
+	}()
 	ctx, cancel := context.WithTimeoutCause(ctx, setupTimeout,
 		fmt.Errorf("the cluster was not ready within %v: see the nodes' logs in %s", setupTimeout,
 			filepath.Join(c.dir.shown, "nodes")))

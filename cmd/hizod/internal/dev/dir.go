@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"math/rand/v2"
 	"net"
 	"os"
 	"path/filepath"
@@ -17,6 +16,7 @@ import (
 
 	"github.com/hizo/hizo/cmd/internal/atomicfile"
 	"github.com/hizo/hizo/crypto/seal/swtpm"
+	"github.com/hizo/hizo/transport/freeport"
 )
 
 // clusterDir is the directory of a development cluster:
@@ -232,7 +232,7 @@ func (d *clusterDir) create(cmd *Cmd, out *reporter) error {
 }
 
 func newPlan(count int, kind string) (clusterPlan, error) {
-	ports, err := FreePorts(5*count + 1)
+	ports, err := freeport.Range(5*count + 1)
 	if err != nil {
 		return clusterPlan{}, err
 	}
@@ -245,39 +245,6 @@ func newPlan(count int, kind string) (clusterPlan, error) {
 		})
 	}
 	return plan, nil
-}
-
-// FreePorts returns n consecutive free loopback ports. The ports are below Linux's ephemeral range
-// (32768 and up), so outgoing connections cannot take them while the cluster is stopped.
-func FreePorts(n int) ([]int, error) {
-	for range 200 {
-		base := 10000 + rand.IntN(32000-10000-n)
-		ports := make([]int, 0, n)
-		for p := base; p < base+n && portFree(p); p++ {
-			ports = append(ports, p)
-		}
-		if len(ports) == n {
-			return ports, nil
-		}
-	}
-	return nil, fmt.Errorf("cannot find %d consecutive free ports on 127.0.0.1: stop other programs that listen there",
-		n)
-}
-
-// portFree reports whether a port is free for both TCP and UDP, because gossip uses both.
-func portFree(port int) bool {
-	addr := net.JoinHostPort("127.0.0.1", strconv.Itoa(port))
-	tcp, err := net.Listen("tcp", addr)
-	if err != nil {
-		return false
-	}
-	tcp.Close()
-	udp, err := net.ListenPacket("udp", addr)
-	if err != nil {
-		return false
-	}
-	udp.Close()
-	return true
 }
 
 // shownPath formats a path for messages. A path inside the working directory is shown as a relative

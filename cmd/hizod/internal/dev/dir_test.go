@@ -146,31 +146,3 @@ func TestDevDirStartsOverUntilReady(t *testing.T) {
 		t.Errorf("a description of another format: got %v", err)
 	}
 }
-
-func TestDevPortsAreFree(t *testing.T) {
-	ports, err := FreePorts(9)
-	if err != nil {
-		t.Fatal(err)
-	}
-	for _, p := range ports {
-		if p >= 32768 {
-			t.Errorf("port %d lies in the range of outgoing connections", p)
-		}
-	}
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer l.Close()
-	if portFree(l.Addr().(*net.TCPAddr).Port) {
-		t.Error("a port with a TCP listener was called free")
-	}
-	u, err := net.ListenPacket("udp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer u.Close()
-	if portFree(u.LocalAddr().(*net.UDPAddr).Port) {
-		t.Error("a port with a UDP listener was called free")
-	}
-}
