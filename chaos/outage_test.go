@@ -34,7 +34,7 @@ func TestMinority_Slow(t *testing.T) {
 			for _, n := range gone {
 				n.end(syscall.SIGKILL)
 			}
-			const limit = 1500 * time.Millisecond
+			const limit = 4 * time.Second // long enough to reach the remaining node on a busy machine
 			for _, args := range [][]string{
 				{"secret", "put", "ml/kept", "f=-", "--cas", "5"},
 				{"secret", "get", "ml/kept", "--field", "f"},

@@ -26,7 +26,7 @@ func testLongJobs(t *testing.T, c *apitest.Cluster) {
 		`permit (principal == Hizo::Workload::"long/long", action in [Hizo::Action::"lease", Hizo::Action::"inject"], resource in Hizo::Vault::"long");`)
 	setup := newWrapped(t, c, c.Engineer.Token).start(t, "bare", fmt.Sprintf(`set -e; exec >&2; cd %s
 		hizo secret put long/admin username=%s password=@%s
-		hizo lease role put long/db --kind postgresql --admin long/admin --option host=127.0.0.1 --option port=%d --option ca=@%s --ttl 6s --max-ttl 72h
+		hizo lease role put long/db --kind postgresql --admin long/admin --option host=127.0.0.1 --option port=%d --option ca=@%s --ttl 15s --max-ttl 72h
 		hizo auth cert issue workload/long/long --cert cert --key key --ttl 48h
 		hizo auth cert issue workload/long/long --cert cert2 --key key2 --ttl 96h`, dir, pg.User, privateFile(t,
 		pg.Password), pg.Port, privateFile(t, pg.CA)))
@@ -71,7 +71,7 @@ func testLongJobs(t *testing.T, c *apitest.Cluster) {
 
 	t.Run("a query outlasts the login", func(t *testing.T) {
 		t.Parallel()
-		const query = `echo; psql -wAt postgres -c "select 'done' from pg_sleep(8)"`
+		const query = `echo; psql -wAt postgres -c "select 'done' from pg_sleep(17)"`
 		bare, job := w.start(t, "bare", query), w.start(t, leased, query)
 		bare.line()
 		job.line()

@@ -99,11 +99,16 @@ func TestRevocationReachesEveryHolder_Slow(t *testing.T) {
 		"token": {"hizo auth token revoke workload/$N/$N", "login", all, "token"},
 	}
 	issuer := issuertest.New(t)
-	var running sync.WaitGroup // the subtests mostly wait
+	var running sync.WaitGroup         // the subtests mostly wait
+	starting := make(chan struct{}, 3) // but each one starts many processes during its setup
 	for n, tt := range tests {
 		running.Go(func() {
 			t.Run(n, func(t *testing.T) {
-				h := startHolders(t, c, issuer, "r-"+n, tt.login)
+				h := func() *holders {
+					starting <- struct{}{}
+					defer func() { <-starting }()
+					return startHolders(t, c, issuer, "r-"+n, tt.login)
+				}()
 				h.shell(tt.revoke)
 				h.awaitStopped(tt.reaches)
 				if tt.restore != "" {

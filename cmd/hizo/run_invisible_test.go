@@ -168,6 +168,7 @@ func testInvisible(t *testing.T, c *apitest.Cluster) {
 			return j.end()
 		}
 		others := slices.DeleteFunc(family(j.Process.Pid), func(pid int) bool { return pid == program })
+		slices.Reverse(others) // hizo comes last, because it waits only briefly for the signal to reach its probe
 		signalAll(syscall.SIGTERM, program)
 		first := j.line() // wait for the first signal, because the kernel merges identical pending signals
 		signalAll(syscall.SIGTERM, others...)

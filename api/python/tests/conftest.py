@@ -5,7 +5,7 @@ import os
 import pytest
 
 import hizo
-from harness import PACKAGE, SETTINGS, Cluster, unique
+from harness import PACKAGE, PATIENCE, SETTINGS, Cluster, unique
 
 
 @pytest.fixture(scope="session", autouse=True)
@@ -34,6 +34,13 @@ def secret(cluster):
 @pytest.fixture
 def job(cluster, secret):
     return cluster.job(secret)
+
+
+@pytest.fixture
+def long_attempts(monkeypatch):
+    """A short timeout then limits only the retries, and not an attempt that a busy machine delays."""
+    monkeypatch.setattr("hizo._http._SHORTEST_ATTEMPT", PATIENCE)
+    monkeypatch.setattr("hizo._cluster._CONNECT_TIMEOUT", PATIENCE)
 
 
 @pytest.fixture

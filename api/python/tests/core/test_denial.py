@@ -68,6 +68,7 @@ def test_a_denial_drops_the_value_until_the_next_grant(cluster, secret, job, tra
         until(served)
 
 
+@pytest.mark.usefixtures("long_attempts")
 def test_an_agent_that_is_denied_at_startup_tells_the_followers(cluster, secret, job, use, monkeypatch):
     monkeypatch.setattr(_tracker, "pauses", lambda longest: itertools.chain([0], itertools.repeat(10 * PATIENCE)))
     agent = job.agent(variables={"PASSWORD": f"hizo://{secret}#password"})  # without variables, it would keep running

@@ -48,6 +48,7 @@ def test_heartbeats_renew_the_login(secret, job, use, monkeypatch):
         hizo.get(f"{secret}#password")
 
 
+@pytest.mark.usefixtures("long_attempts")
 def test_a_node_of_another_ca_gets_nothing(cluster, use, tmp_path):
     command = "openssl req -x509 -newkey ed25519 -nodes -subj /CN=other -keyout key -out ca.pem"
     run(*command.split(), cwd=tmp_path)
@@ -56,6 +57,7 @@ def test_a_node_of_another_ca_gets_nothing(cluster, use, tmp_path):
         hizo.Client(cacert=tmp_path / "ca.pem", timeout=1).available()
 
 
+@pytest.mark.usefixtures("long_attempts")
 def test_a_common_name_does_not_make_a_node(cluster, use, tmp_path):
     command = "openssl req -x509 -newkey ed25519 -nodes -subj /CN=cluster.hizo.internal -keyout key -out ca.pem"
     run(*command.split(), cwd=tmp_path)

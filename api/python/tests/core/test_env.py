@@ -57,6 +57,7 @@ def test_same_values_as_hizo_run(cluster, secret, use, tmp_path, through_agent):
     assert os.environ["REFERENCE"] == AWKWARD
 
 
+@pytest.mark.usefixtures("long_attempts")
 def test_an_agent_without_variables_is_an_error(agent):
     with pytest.raises(hizo.Error, match="pipeline: true"):
         hizo.Client(agent=agent.socket, timeout=0.2).env()

@@ -180,6 +180,7 @@ def test_local_variables_in_a_traceback_have_no_credential(platform, secret):
     assert workload()._token().reveal() not in report(lambda: hizo.fields("ml/other"), hizo.Denied)
 
 
+@pytest.mark.usefixtures("long_attempts")
 def test_a_rate_limited_start_waits_on_its_connection(platform, secret, monkeypatch):
     platform()
     password(secret)  # finds the leader

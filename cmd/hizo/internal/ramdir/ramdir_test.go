@@ -7,6 +7,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"runtime"
 	"strings"
 	"testing"
 	"time"
@@ -32,7 +33,11 @@ func TestMain(m *testing.M) {
 			panic(err)
 		}
 		os.Stdout.WriteString(d.Path("KEY") + "\n")
-		select {}
+		// Blocking on a channel would end the process at once, because Go detects the deadlock.
+		r, w, _ := os.Pipe()
+		_, _ = r.Read(make([]byte, 1))
+		runtime.KeepAlive([]any{d, w})
+		os.Exit(1)
 	}
 	os.Exit(m.Run())
 }
