@@ -109,10 +109,13 @@ def mask() -> None:
     """Replaces known values with **** in logging, sys.stdout and sys.stderr. It is idempotent.
 
     The mask stays in front of streams and log handlers that a tool installs later. Known values are
-    the variables served at HIZO_AGENT now, and the last 1,024 values that this process reveals
-    after the call. They stay in memory, also after a denial. Their common encodings and the secret
-    parts of JSON values and URLs are masked too. If HIZO_AGENT does not respond within 3 seconds,
-    it warns and masks the rest.
+    the variables served at HIZO_AGENT now, those that env() and load_env() have set, and the 1,024
+    values that this process has revealed most recently after the call. They stay in memory, also
+    after a denial. Their common encodings and the secret parts of JSON values and URLs are masked
+    too. If HIZO_AGENT does not respond within 3 seconds, it warns and masks the rest.
+
+    A literal value of a dotenv file is masked only if it looks like a credential: API_KEY=... or a
+    URL with a password, but not DEBUG=true.
 
     It misses values below 4 characters, writes to file descriptors, and the start of a value that
     is split across writes. `import hizo` calls it if HIZO_MASK is 1, as under `hizo run --mask`.

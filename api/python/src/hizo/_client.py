@@ -11,7 +11,7 @@ from . import _fork
 from ._errors import Invalid
 from ._follow import Follower
 from ._reference import parse, parse_field
-from ._secret import Fields, Origin, Secret
+from ._secret import Fields, Origin, Plain, Secret, exported
 
 if TYPE_CHECKING:
     from ._tracker import Trackers
@@ -19,12 +19,17 @@ if TYPE_CHECKING:
 
 FilePath = str | os.PathLike[str]
 
+_own_settings: set[frozenset[tuple[str, str]]] = set()  # those of all clients of this process
+
 
 class Client:
     """Fetches values from the agent or the cluster. It is thread-safe, fork-safe and picklable.
 
     It connects on first use. Omitted settings are read from the environment at that time, and
     then from the project file (.hizo.yaml) and the context that `hizo login` saved (HIZO_CONTEXT).
+
+    A pickle holds the settings, for the workers of this process. A process with another login of its
+    own ignores them, and uses its default client.
 
     Every method that sends a request raises Denied if authentication or authorization fails,
     Unavailable if no attempt succeeds within timeout, and Invalid if the settings are missing or
@@ -57,6 +62,9 @@ class Client:
         addrs = addrs if isinstance(addrs, str) else ",".join(addrs or ())
         given = {"agent": agent, "addrs": addrs, "cacert": cacert, "token_file": token_file, "pipeline": pipeline}
         self._given = {name: os.fspath(value) for name, value in given.items() if value}
+        # Paths become absolute, because a job or its worker may change its directory.
+        self._given |= {name: os.path.abspath(self._given[name]) for name in self._given.keys() - {"addrs", "pipeline"}}
+        _own_settings.add(frozenset(self._given.items()))
         self._timeout = timeout
         self._chosen: Transport | None = None
         self._trackers = _fork.PerProcess(self._new_trackers)
@@ -158,13 +166,19 @@ class Client:
             NotFound: A referenced secret, version or field does not exist.
             Denied, Unavailable: See Client.
         """
-        return _export(self._read_env(path))
+        variables, dependent = self._load_env(path)
+        # A copy reads the file again, and must not expand the variables that this call sets.
+        origin = Origin(self, "_read_env", os.path.abspath(path), *(name for name in variables if name not in os.environ))
+        return _export({name: v if v._origin or name in dependent else v._bound(origin, name) for name, v in variables.items()})
 
-    def _read_env(self, path: FilePath) -> dict[str, Secret]:
+    def _read_env(self, path: str, *unset: str) -> dict[str, Secret]:
+        variables, dependent = self._load_env(path, *unset)
+        return {name: value for name, value in variables.items() if name not in dependent}
+
+    def _load_env(self, path: FilePath, *unset: str) -> tuple[dict[str, Secret], set[str]]:
         with _fork.importing:
             from . import _dotenv
-        origin = Origin(self, "_read_env", os.path.abspath(path))
-        return {name: v if v._origin else v._bound(origin, name) for name, v in _dotenv.load(path, self._resolve).items()}
+        return _dotenv.load(path, self._resolve, unset)
 
     def _environ(self, name: str) -> dict[str, Secret]:
         return {name: self._setting(name, os.environ[name])} if name in os.environ else {}
@@ -235,7 +249,7 @@ class Client:
         self.close()
 
     def __reduce__(self) -> tuple[object, ...]:
-        return _unpickle, (self._given, self._timeout)
+        return _unpickle, (self._given, self._timeout, _inherited_login() if self._given else {})
 
     # The following imports are late, so that `import hizo` costs little.
 
@@ -323,6 +337,7 @@ def _export(variables: dict[str, Secret]) -> dict[str, Secret]:
     for name, value in variables.items():
         if b"\0" in value.reveal_bytes():
             raise Invalid("INVALID", f"{name} has a NUL byte, which no variable can hold", "fetch this value with hizo.get()")
+    exported.update({name: value.reveal_bytes() for name, value in variables.items() if not isinstance(value, Plain)})
     os.environ.update({name: os.fsdecode(value.reveal_bytes()) for name, value in variables.items()})
     return variables
 
@@ -354,6 +369,18 @@ def configure(**settings: Any) -> None:
 _shared = functools.cache(Client)
 
 
-def _unpickle(given: dict[str, str], timeout: float | None) -> Client:
-    """A worker that gets the same client with each task connects only once."""
+def _inherited_login() -> dict[str, str]:
+    """Describes the login of a client without settings, which workers inherit. It is empty if there is none."""
+    names = "HIZO_AGENT", "HIZO_TOKEN_FILE", "HIZO_WORKLOAD_TOKEN_FILE", "HIZO_NO_SOCKET", "HIZO_CONTEXT"
+    with _fork.importing:
+        from ._context import saved_logins
+    return {name: value for name in names if (value := os.environ.get(name))} or saved_logins()
+
+
+def _unpickle(given: dict[str, str], timeout: float | None, senders_login: dict[str, str]) -> Client:
+    """Applies the sender's settings, unless they would replace another login that this process was given."""
+    own = given and frozenset(given.items()) in _own_settings
+    if not own and (_default._given or (given and _inherited_login() not in ({}, senders_login))):
+        return _default
+    # A worker that gets the same client with each task connects only once.
     return _default if (given, timeout) == (_default._given, _default._timeout) else _shared(timeout=timeout, **given)

@@ -98,6 +98,12 @@ def token_file_for(cacert: str) -> str:
     return next((f"{c.folder}/token" for c in _contexts() if c.ca == _certificates(cacert)), "")
 
 
+def saved_logins() -> dict[str, str]:
+    """Returns the directory in which `hizo login` has saved a token, under the key "saved", or nothing."""
+    tokens = [os.path.join(_store(), "token"), *(f"{c.folder}/token" for c in _contexts())]
+    return {"saved": _store()} if any(map(os.path.exists, tokens)) else {}
+
+
 def _select(project: Project, contexts: list[Context], own_credential: bool) -> Context:
     named = [c for c in contexts if c.name == project.cluster or c.has_address(project.cluster)]
     matching = [c for c in contexts if c.ca == project.ca] if project.ca else named

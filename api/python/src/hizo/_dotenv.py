@@ -7,7 +7,7 @@ python-dotenv, Docker Compose and bash. Errors and warnings name lines and varia
 import os
 import re
 import warnings
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from typing import NamedTuple
 
 from ._errors import Invalid
@@ -39,6 +39,9 @@ _DEFAULT_IN_BASH = re.compile(
 _LOGIN_NAME = re.compile(r"HIZO_\w*(TOKEN|SECRET_ID)(_FILE)?|ACTIONS_ID_TOKEN_REQUEST_(URL|TOKEN)")
 _LOGIN_VALUE = re.compile(r"hizo[sel]?_[0-9A-Za-z]{49}")
 _REFERENCE = re.compile("hizo(?:-lease|-connect)?://|^hizo:v1:")
+# Literal values that are masked. The conditions are those of Credentials in cmd/hizo/internal/mask.
+_CREDENTIAL_NAME = re.compile("pass|pwd|secret|token$|key$|credential|signature|^(pw|pin|sig|auth|code)$", re.IGNORECASE)
+_URL_WITH_PASSWORD = re.compile(r"://[^\s:/?#]*:[^\s/]+@")
 _UNRESOLVED = "\0unresolved"  # the value of a reference or an encrypted variable that was not fetched
 
 _WINDOWS = "the file has carriage returns or a byte order mark, which bash reads as text"
@@ -103,8 +106,12 @@ class Variable(NamedTuple):
     missing: str  # a variable that the value requires with ${NAME:?} and that is not set, or ""
 
 
-def load(path: str | os.PathLike[str], fetch: Callable[[Mapping[str, str]], dict[str, Secret]]) -> dict[str, Secret]:
-    """Returns the variables of a file. `fetch` resolves the references and encrypted variables, by name.
+def load(
+    path: str | os.PathLike[str], fetch: Callable[[Mapping[str, str]], dict[str, Secret]], unset: Collection[str] = ()
+) -> tuple[dict[str, Secret], set[str]]:
+    """Returns the variables of a file, and the names of those that depend on an inherited variable.
+
+    `fetch` resolves the references and encrypted variables, by name. Inherited variables in `unset` are ignored.
 
     The file is parsed twice: to find what to fetch, and to compute the other values from the results. Only references
     that are written in the file are resolved. Text that is expanded into a value never adds one.
@@ -118,7 +125,7 @@ def load(path: str | os.PathLike[str], fetch: Callable[[Mapping[str, str]], dict
     env = {
         name: _UNRESOLVED if _REFERENCE.search(value) else value
         for name, value in os.environ.items()
-        if not _LOGIN_NAME.fullmatch(name) and not _LOGIN_VALUE.search(value)
+        if name not in unset and not _LOGIN_NAME.fullmatch(name) and not _LOGIN_VALUE.search(value)
     }
     assignments: list[Variable] = []
 
@@ -147,7 +154,8 @@ def load(path: str | os.PathLike[str], fetch: Callable[[Mapping[str, str]], dict
             return _UNRESOLVED if wanted else v.value
         _check(second, v)
         if not wanted and v.name not in variables:
-            variables[v.name] = Plain(v.name, 0, v.value.encode(errors="surrogateescape"))
+            kind = Secret if _CREDENTIAL_NAME.search(v.name) or _URL_WITH_PASSWORD.search(v.value) else Plain
+            variables[v.name] = kind(v.name, 0, v.value.encode(errors="surrogateescape"))
         elif v != final:
             what = f"{v.name} has a reference and also expands a value from the cluster"
             raise second.mistake(what, "write both as references in braces, or both as ${NAME}")
@@ -157,7 +165,7 @@ def load(path: str | os.PathLike[str], fetch: Callable[[Mapping[str, str]], dict
     second.parse(text, compute)
     for reason, places in second.warnings.items():
         warnings.warn(f"{path}: {', '.join(places)}: {reason}", stacklevel=4)
-    return {name: variables[name] for name in last}
+    return {name: variables[name] for name in last}, second.dependent
 
 
 def _check(parser: "Parser", v: Variable) -> None:
@@ -181,7 +189,8 @@ class Parser:
     def __init__(self, path: str | os.PathLike[str], env: Mapping[str, str]) -> None:
         self.variables: dict[str, str] = {}
         self.warnings: dict[str, list[str]] = {}  # up to five lines for each reason
-        self._path, self._env = path, env
+        self.dependent: set[str] = set()  # the variables that depend on one in env, also through an earlier line
+        self._path, self._env, self._depends = path, env, False
         self._line, self._name, self._missing, self._expanded = 1, "", "", 0
         self._parts: list[tuple[str, str]] = []  # the pieces of Variable.value and Variable.literal
 
@@ -202,12 +211,14 @@ class Parser:
             if "\0" in match[0]:
                 raise self.mistake("there is a NUL byte, which no variable can hold", "remove it")
             self._name, self._missing, self._parts = match["name"] if assigns else "", "", []
+            self._depends = False
             self._warn(_SPACE, re.search(r"[^\S \t]", "".join(match[g] or "" for g in ("indent", "export", "after", "gap"))))
             if assigns:
                 self._value(match)
                 self._warn(_TWICE, self._name in self.variables)
                 value, literal = ("".join(part[i] for part in self._parts) for i in (0, 1))
                 self.variables[self._name] = resolve(Variable(self._name, value, literal, self._missing))
+                (self.dependent.add if self._depends else self.dependent.discard)(self._name)
             else:
                 self._warn(_NO_VALUE, match["name"] or match["export"])
             self._line, at = self._line + match[0].count("\n"), match.end()
@@ -243,6 +254,7 @@ class Parser:
     def _lookup(self, name: str) -> str | None:
         outer = self._env.get(name.upper() if os.name == "nt" else name)
         value = self.variables.get(name, outer)
+        self._depends |= name in self.dependent if name in self.variables else outer is not None
         self._warn(_BASH, _SET_BY_BASH.fullmatch(name) or (value is None and _DEFAULT_IN_BASH.fullmatch(name)))
         self._warn(_SHADOW, outer not in (None, value))
         return value

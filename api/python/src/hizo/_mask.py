@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import contextlib
 import functools
+import itertools
 import json
 import logging
 import os
@@ -18,7 +19,7 @@ from urllib.parse import quote, quote_plus, unquote
 
 from ._client import Client
 from ._errors import Error, NotFound
-from ._secret import on_reveal
+from ._secret import exported, on_reveal
 
 _REPLACEMENT = "****"
 _MIN_LENGTH = 4  # characters; shorter values would match ordinary text
@@ -81,20 +82,23 @@ class _Known:
 
     def __init__(self) -> None:
         self.variables: dict[bytes, None] = {}  # they stay in the environment, so they never expire
-        self._revealed: dict[bytes, None] = {}  # oldest first
+        self._revealed: dict[bytes, int] = {}  # when each value was last revealed
+        self._clock = itertools.count()
         self._state: tuple[dict[bytes, set[str]], list[str], int] = {}, [], 0
 
     def add(self, value: bytes) -> None:
-        """Adds a value that left a Secret, and forgets the oldest ones beyond the limit."""
-        if value not in self._revealed:
-            self._revealed[value] = None
-            for old in list(self._revealed)[:-_MAX_REVEALED]:
-                self._revealed.pop(old, None)
+        """Adds a value that left a Secret, and forgets the least recently revealed ones beyond the limit."""
+        self._revealed[value] = next(self._clock)
+        if len(self._revealed) > _MAX_REVEALED:
+            revealed = self._revealed.copy()
+            for old in sorted(revealed, key=revealed.__getitem__)[:-_MAX_REVEALED]:
+                if self._revealed.get(old) == revealed[old]:  # another thread may have revealed it again
+                    self._revealed.pop(old, None)
 
     def patterns(self) -> tuple[list[str], int]:
         """Returns the patterns, and the length of the longest."""
         by_value, patterns, longest = self._state
-        if by_value.keys() != (values := self._revealed | self.variables).keys():
+        if by_value.keys() != (values := {*self._revealed, *self.variables, *exported.values()}):
             by_value = {value: by_value.get(value) or _patterns_of(value) for value in values}
             patterns = list(set().union(*by_value.values()))
             longest = max(map(len, patterns), default=0)

@@ -10,6 +10,8 @@ from ._errors import Invalid, MissingField
 
 # Functions that are told each value that leaves a Secret. There are none until mask() is called.
 on_reveal: list[Callable[[bytes], None]] = []
+# The secret values that this package has put into os.environ, by name. mask() never forgets them.
+exported: dict[str, bytes] = {}
 
 
 class Origin:
@@ -36,10 +38,11 @@ class Secret:
     str() and repr() return the name and the version. Formatting raises TypeError, because a masked
     password in a URL would only cause a confusing login failure.
 
-    A pickle holds the reference or the ciphertext, and the client's settings, but never the value.
+    A pickle holds the reference or the ciphertext, and the client (see Client), but never the value.
     The unpickled Secret fetches its value on first use, which can raise the errors of Client.get.
     It gets the current version, unless the reference names one. Pickling a Secret that did not come
-    from Hizo or from an environment variable raises TypeError.
+    from Hizo, a dotenv file or an environment variable raises TypeError. So does a value of a dotenv
+    file that expands an inherited variable, which another process could not compute again.
 
     It is a pydantic type; see docs/guides/python-settings.md.
 
@@ -71,7 +74,8 @@ class Secret:
             assert self._origin
             result = self._origin.fetch()
             if self._key and self._key not in result:
-                raise MissingField("NOT_FOUND", f"this process cannot get {self.name}", "give it the pipeline of the sender")
+                next_step = "give it the pipeline and the environment of the sender"
+                raise MissingField("NOT_FOUND", f"this process cannot get {self.name}", next_step)
             secret: Secret = result[self._key] if self._key else result
             self._version, self._value = secret._version, secret._value
             return secret._load()
@@ -140,7 +144,7 @@ _CONVERTERS = "omegaconf.nodes", "omegaconf.grammar_visitor"
 
 
 class Plain(Secret):
-    """A variable that a dotenv file holds as ordinary text, such as DEBUG=true. It is not masked."""
+    """A literal value of a dotenv file that does not look like a credential, such as DEBUG=true. It is not masked."""
 
     __slots__ = ()
 

@@ -52,6 +52,24 @@ def test_no_value_is_kept_before_masking_starts():
     assert output("print('revealed earlier')") == "revealed earlier\n"
 
 
+def test_literal_credentials_of_a_dotenv_file(tmp_path):
+    (tmp_path / ".env").write_text("API_KEY=sk-literal\nDB=x://app:hunter2@db\nDEBUG=true\nMAX_TOKENS=4096\n")
+    assert output(f"hizo.load_env('{tmp_path}/.env'); print('sk-literal, hunter2 true 4096')") == "****, **** true 4096\n"
+
+
+def test_values_in_use_are_not_forgotten():
+    code = """
+with hizo.testing.Fake({"ml/b": {"key": "exported"}}, {"B": "ml/b#key"}):
+    hizo.env()
+for i in range(1030):
+    if i == 1000:
+        fields["key"].reveal()
+    hizo.Secret("N", 0, b"%d" % i).reveal()
+print(key, "exported", password)
+"""
+    assert output(code) == "**** **** CANARY p@ss/'x\n"
+
+
 def test_it_is_in_front_of_tools_that_capture_output():
     code = """
 log = io.StringIO()

@@ -1,5 +1,6 @@
 """A Secret pickles as its reference, however the program got it."""
 
+import os
 import pickle
 import sys
 
@@ -7,7 +8,7 @@ import pytest
 
 import hizo
 import hizo.testing
-from harness import run
+from harness import BIN, run
 
 
 @pytest.mark.parametrize("protocol", [0, pickle.HIGHEST_PROTOCOL])
@@ -43,6 +44,58 @@ def test_another_process_uses_the_settings_of_the_client(secret, agent, use):
     with hizo.Client(agent=agent.socket) as client:
         pickled = pickle.dumps(client.get(f"{secret}#password"))
     assert run(sys.executable, "-c", f"import pickle; print(pickle.loads({pickled!r}).reveal())") == "one"
+
+
+@pytest.mark.filterwarnings("ignore:.*line ")
+def test_a_value_is_not_expanded_twice(tmp_path, use):
+    os.environ["BUCKET"] = "s3://b"
+    lines = "BUCKET=${BUCKET}/run", "INDIRECT=${BUCKET}/a", "MIXED=${BUCKET}{hizo://ml/db#password}"
+    (tmp_path / ".env").write_text("\n".join([*lines, "DEFAULT=${DEFAULT:-hunter}/run", "LITERAL=my$hunter"]))
+    with hizo.testing.Fake({"ml/db": {"password": "hunter1"}}):
+        loaded = hizo.load_env(tmp_path / ".env")
+        pickled = pickle.dumps([loaded.pop("DEFAULT"), loaded.pop("LITERAL")])
+        assert b"hunter" not in pickled
+        assert [secret.reveal() for secret in pickle.loads(pickled)] == ["hunter/run", "my$hunter"]
+        for secret in loaded.values():
+            with pytest.raises(TypeError, match="can't be pickled"):
+                pickle.dumps(secret)
+        os.environ["hunter"] = "set only in the worker"  # noqa: SIM112
+        with pytest.raises(hizo.NotFound):
+            pickle.loads(pickled)[1].reveal()
+
+
+@pytest.mark.parametrize("own", ["variable", "configure", "run", "saved"])
+def test_a_process_with_another_login_keeps_it(cluster, job, secret, use, tmp_path, own):
+    use({})
+    login, other = job.direct(), cluster.job(f"NAME=hizo://{secret}#username").direct()
+    settings = {name: login[f"HIZO_{name.upper()}"] for name in ("addrs", "cacert", "token_file")}
+    with hizo.Client(**settings) as client:
+        pickled = pickle.dumps(client.fields(secret))
+    argv, start = [], "import hizo, pickle; "
+    if own == "configure":
+        start += f"hizo.configure(**{settings | {'token_file': other.pop('HIZO_TOKEN_FILE')}}); "
+    elif own == "run":
+        argv = [BIN / "hizo", "run", "--"]
+    elif own == "saved":
+        (tmp_path / "hizo").mkdir()
+        os.rename(other.pop("HIZO_TOKEN_FILE"), tmp_path / "hizo/token")
+    code = f"{start}fields = pickle.loads({pickled!r}); print(fields['username'].reveal()); fields['password'].reveal()"
+    with pytest.raises(AssertionError, match=r"(?s): app\n.*MissingField"):
+        run(*argv, sys.executable, "-c", code, env=other | {"XDG_CONFIG_HOME": str(tmp_path)})
+
+
+def test_a_worker_that_inherited_its_login_uses_the_settings_of_the_client(cluster, secret, agent, use):
+    use(cluster.job().direct())
+    hizo.configure(agent=agent.socket)
+    pickled = pickle.dumps(hizo.get(f"{secret}#password"))
+    assert run(sys.executable, "-c", f"import pickle; print(pickle.loads({pickled!r}).reveal())") == "one"
+
+
+def test_the_configured_login_is_used_if_the_sender_named_none(secret, agent, use):
+    pickled = pickle.dumps(hizo.get(f"{secret}#password"))
+    use({})
+    hizo.configure(agent=agent.socket)
+    assert pickle.loads(pickled).reveal() == "one"
 
 
 @pytest.mark.parametrize("arguments", [("KEY", "hunter2"), ("hunter2!", "hizo:v1:AAAA"), ("hizo:v1:AAAA", "hunter2")])

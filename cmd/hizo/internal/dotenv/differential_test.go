@@ -268,7 +268,7 @@ def hizo(path):
     with warnings.catch_warnings(record=True) as caught:
         warnings.simplefilter("always")
         try:
-            values = {name: value.reveal() for name, value in _dotenv.load(path, lambda _: {}).items()}
+            values = {name: value.reveal() for name, value in _dotenv.load(path, lambda _: {})[0].items()}
         except Invalid as error:
             return {"Messages": [str(error)]}
     return {"Values": values, "Messages": [str(w.message) for w in caught]}
