@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 import hizo
-from harness import BIN, Process, run, unique, until
+from harness import BIN, PATIENCE, Process, run, unique, until
 
 HIZO = BIN / "hizo"
 # `hizo run` replaces itself with the command, or stays its parent.
@@ -97,9 +97,20 @@ def test_encrypted_variables(cluster, use, tmp_path):
         assert denied(lambda: hizo.load_env(tmp_path / "second"))
 
 
-def test_no_socket_does_not_change_identity(job, secret):
+@pytest.mark.parametrize(
+    "flags",
+    [
+        ["--no-socket"],
+        ["--no-socket", "--pristine"],
+        ["--no-socket", "--", HIZO, "run", "--no-pipeline", "--pristine"],
+        ["--", HIZO, "run", "--no-pipeline", "--pristine"],
+    ],
+)
+def test_no_socket_does_not_change_identity(job, secret, flags):
+    login = job.direct()
+    code = f"import hizo; hizo.Client(addrs={login['HIZO_ADDRS']!r}, cacert={login['HIZO_CACERT']!r}).available()"
     with pytest.raises(AssertionError, match="another identity"):
-        run(HIZO, "run", "--no-socket", "--", sys.executable, "-c", "import hizo; hizo.available()", env=job.direct())
+        run(HIZO, "run", *flags, "--", sys.executable, "-c", code, env=login)
 
 
 @pytest.mark.parametrize("how", ["--context", "--addrs", "HIZO_CONTEXT", "HIZO_ADDRS", "HIZO_CACERT", "project"])
@@ -178,9 +189,8 @@ def test_no_pipeline_limits_the_socket(job, secret, tmp_path):
 
 def test_the_command_still_replaces_hizo(job, secret):
     check = """if True:
-        import os, subprocess, sys, hizo
+        import os, sys, hizo
         assert hizo.available()
-        assert subprocess.check_output(["cat", os.environ["F"]]) == b"one"
         os.write(int(sys.argv[1]), str(os.getpid()).encode())
         os.close(int(sys.argv[1]))
         sys.stdin.read()
@@ -190,7 +200,7 @@ def test_the_command_still_replaces_hizo(job, secret):
             sys.exit(7)
     """
     ours, theirs = os.pipe()
-    argv = [HIZO, "run", "--secret-fd", f"F=hizo://{secret}#password", "--", sys.executable, "-c", check, str(theirs)]
+    argv = [HIZO, "run", "--", sys.executable, "-c", check, str(theirs)]
     with subprocess.Popen(argv, env=os.environ | job.direct(), pass_fds=[theirs], stdin=subprocess.PIPE) as process:
         os.close(theirs)
         with open(ours) as pipe:
@@ -198,9 +208,88 @@ def test_the_command_still_replaces_hizo(job, secret):
     assert process.returncode == 7
 
 
+@pytest.fixture(params=["--secret-file", "--secret-fd", "--template"])
+def file_flags(request, secret, tmp_path):
+    """Flags that set F to the path of a file with the password."""
+    (tmp_path / "a.ini").write_text(f"[a]\nb = hizo://{secret}#password")
+    return [request.param, f"F={tmp_path}/a.ini" if request.param == "--template" else f"F=hizo://{secret}#password"]
+
+
+@both_ways
+def test_files_reach_subprocesses(job, file_flags, way):
+    check = """if True:
+        import multiprocessing, os, pathlib, subprocess
+        assert subprocess.check_output('cat "$F"', shell=True).endswith(b"one")
+        for method in "spawn", "forkserver":
+            with multiprocessing.get_context(method).Pool(1) as pool:
+                assert pool.apply(pathlib.Path(os.environ["F"]).read_bytes).endswith(b"one")
+    """
+    run(HIZO, "run", *file_flags, *way, "--", sys.executable, "-c", check, env=job.direct())
+
+
+@both_ways
 @pytest.mark.skipif(not Path("/proc/thread-self/children").exists(), reason="the kernel does not list children")
-@pytest.mark.parametrize(("script", "warns"), [("exec 3<&0; cat <&3 >/dev/null 2>&1 &", True), ("true", False)])
-def test_processes_that_are_left_behind(job, secret, script, warns):
-    argv = [HIZO, "run", "--secret-file", f"F=hizo://{secret}#password", "--", "sh", "-c", script]
-    with subprocess.Popen(argv, env=os.environ | job.direct(), stdin=subprocess.PIPE, stderr=subprocess.PIPE) as process:
-        assert (b"left processes running" in process.stderr.read()) == warns
+def test_processes_that_are_left_behind(job, file_flags, way):
+    env = os.environ | job.direct()
+    for script, warns in ("exec 3<&0; setsid cat <&3 >/dev/null 2>&1 &", True), ("true", False):
+        argv = [HIZO, "run", *file_flags, *way, "--", "sh", "-c", script]
+        with subprocess.Popen(argv, env=env, stdin=subprocess.PIPE, stderr=subprocess.PIPE) as process:
+            assert (b"left processes running" in process.stderr.read()) == warns
+
+
+DELIVERIES = """
+import json, os, pathlib, subprocess, sys, time, hizo
+program, prefix, encrypted, watches = sys.argv[1:]
+
+def show(value):  # os.write bypasses the mask of the package
+    os.write(1, f"{value[:3]} <{value}>\\n".encode())
+
+def read(name):
+    return pathlib.Path(os.environ[name]).read_text()
+
+def changed(get):
+    while not get().endswith("-2"):
+        time.sleep(0.02)
+    return get()
+
+follower = hizo.follow(f"{prefix}/fol#v")
+for value in os.environ["VAR"], os.environ["LITERAL_KEY"], read("FIL"), read("DSC"), json.loads(read("TPL"))[0]:
+    show(value)
+show(hizo.get(f"{prefix}/get#v").reveal())
+show(hizo.decrypt("KEY", encrypted).reveal())
+show(follower())
+subprocess.run([program, "run", "-e", f"A=hizo://{prefix}/run#v", "--", "sh", "-c", 'echo "run <$A>"'], check=True)
+os.write(1, b"ready true\\n")
+show(changed(follower))
+if watches:
+    show(changed(lambda: read("FIL")))
+    show(changed(lambda: json.loads(read("TPL"))[0]))
+else:
+    show(changed(lambda: hizo.variables()["env"].reveal()))
+"""
+
+
+@pytest.mark.parametrize("nested", [False, True], ids=["watch", "nested"])
+def test_mask_covers_every_delivery(cluster, tmp_path, nested):
+    # Each delivery has its own secret, so that no other one masks its value.
+    prefix, names = unique("ml/mask"), ("var", "fil", "dsc", "tpl", "get", "fol", "run", "env")
+    ref = {name: f"hizo://{prefix}/{name}#v" for name in names}
+    for name in names:
+        cluster.put(f"{prefix}/{name}", v=f"{name}-1")
+    job = cluster.job(*(f"{name}={ref[name]}" for name in names), "KEY=encrypted")
+    (tmp_path / "key").write_text(cluster.hizo(f"pipeline key {job.pipeline}"))
+    encrypt = f"pipeline encrypt --pipeline {job.pipeline} --name KEY --key {tmp_path}/key"
+    (tmp_path / "t.json").write_text(f'["{ref["tpl"]}"]')
+    (tmp_path / "env").write_text(f"VAR={ref['var']}\nLITERAL_KEY=lit-1\nDEBUG=true")
+    # With --keep-identity, the socket serves all that the pipeline is granted, though the run sets only some of it.
+    outer = ["--keep-identity", "-e", f"env={ref['env']}", "--", HIZO, "run"] if nested else ["--keep-identity", "--watch"]
+    flags = f"--mask --splay=0s --env-file=env --secret-file=FIL={ref['fil']} --secret-fd=DSC={ref['dsc']} --template=TPL=t.json"
+    command = [sys.executable, "-c", DELIVERIES, HIZO, prefix, cluster.hizo(encrypt, "enc-1"), "" if nested else "yes"]
+    with Process(HIZO, "run", *outer, *flags.split(), "--", *command, env=job.direct(), cwd=tmp_path) as process:
+        process.until(lambda: "ready true" in process.out.read_text())
+        changes = ["fol", "env"] if nested else ["fol", "fil", "tpl"]
+        for name in changes:
+            cluster.put(f"{prefix}/{name}", v=f"{name}-2")
+        assert process.process.wait(PATIENCE) == 0, process.err.read_text()
+        expected = ["var", "lit", "fil", "dsc", "tpl", "get", "enc", "fol", "run", *changes]
+        assert process.out.read_text().replace("ready true\n", "").splitlines() == [f"{name} <****>" for name in expected]

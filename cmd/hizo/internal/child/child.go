@@ -30,12 +30,14 @@ import (
 
 // Command is a command that is ready to start.
 type Command struct {
-	Path  string
-	Argv  []string
-	Env   []string
-	Files []*os.File // extra open files; the child keeps their descriptor numbers, because Env refers to them
+	Path string
+	Argv []string
+	Env  []string
+	// Files are extra open files, which keep their descriptor numbers. A Supervisor changes a variable
+	// that is /proc/self/fd/N for one of them to /proc/PID/fd/N, which subprocesses can open too.
+	Files []*os.File
 	// Masks are the values to hide in the command's output. If nil, the output is not intercepted.
-	Masks *mask.Patterns
+	Masks *mask.Set
 	// Last means that no command is started after this one, so this process need not keep the pipes
 	// and sockets that it inherited.
 	Last bool

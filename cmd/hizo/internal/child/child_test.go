@@ -41,7 +41,7 @@ func parent(value string, argv []string) int {
 	}
 	cmd := child.Command{Path: path, Argv: argv, Env: os.Environ()}
 	if value != "-" {
-		cmd.Masks = mask.New([]byte(value))
+		cmd.Masks = masking(value)
 	}
 	k := child.NewSupervisor(child.Streams{In: os.Stdin, Out: os.Stdout, Err: os.Stderr})
 	defer k.Close()
@@ -455,7 +455,7 @@ func startMasked(t *testing.T, out *os.File, script string) (*child.Supervisor, 
 	k := child.NewSupervisor(child.Streams{In: os.Stdin, Out: out, Err: out})
 	t.Cleanup(k.Close)
 	c, err := k.Start(child.Command{
-		Path: "/bin/sh", Argv: []string{"sh", "-c", script}, Env: os.Environ(), Masks: mask.New([]byte("hunter2")),
+		Path: "/bin/sh", Argv: []string{"sh", "-c", script}, Env: os.Environ(), Masks: masking("hunter2"),
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -530,4 +530,10 @@ func TestOutputDoesNotDelayTheEndForever(t *testing.T) {
 		})
 	}
 	all.Wait()
+}
+
+func masking(value string) *mask.Set {
+	set := new(mask.Set)
+	set.Put("", []byte(value))
+	return set
 }

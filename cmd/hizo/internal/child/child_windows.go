@@ -30,10 +30,10 @@ import (
 type Command struct {
 	Path  string
 	Argv  []string
-	Env   []string       // environment; if two names differ only in case, the later entry wins
-	Files []*os.File     // not supported on Windows; must be empty
-	Last  bool           // ignored on this system
-	Masks *mask.Patterns // not supported on Windows; must be nil
+	Env   []string   // environment; if two names differ only in case, the later entry wins
+	Files []*os.File // not supported on Windows; must be empty
+	Last  bool       // ignored on this system
+	Masks *mask.Set  // not supported on Windows; must be nil
 }
 
 // StartError reports why the system could not start a command.

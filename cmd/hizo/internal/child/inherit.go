@@ -33,6 +33,16 @@ var inherited = sync.OnceValue(func() (fds []int) {
 // processes that it starts from now on do not get them.
 func ReserveDescriptors() { inherited() }
 
+// CloseInherited closes the descriptors above `last` that this process inherited. A helper process
+// calls it, so that closing one of them in the command has its usual effect.
+func CloseInherited(last int) {
+	for _, fd := range inherited() {
+		if fd > last {
+			_ = unix.Close(fd)
+		}
+	}
+}
+
 // openDescriptors returns the descriptors that may be open. If the system does not list them, it
 // returns the first 1024.
 func openDescriptors() (fds []int) {
@@ -100,8 +110,12 @@ func (c Command) start(streams []*os.File, attr *syscall.SysProcAttr) (pid int, 
 		files[fd] = uintptr(fd)
 	}
 	path, argv := c.Path, c.Argv
-	if slices.ContainsFunc(c.Env, func(entry string) bool { return namesProcess(entry, os.Getpid()) }) {
-		argv = append([]string{launcherName, strconv.Itoa(os.Getpid()), path}, argv...)
+	var shared []string
+	for _, f := range c.Files {
+		shared = append(shared, fmt.Sprint("/proc/self/fd/", f.Fd()))
+	}
+	if shared != nil || slices.ContainsFunc(c.Env, func(entry string) bool { return namesProcess(entry, os.Getpid()) }) {
+		argv = append([]string{launcherName, strconv.Itoa(os.Getpid()), strings.Join(shared, " "), path}, argv...)
 		// On Linux, use a path that still works after an upgrade has replaced the program.
 		if path = "/proc/self/exe"; runtime.GOOS != "linux" {
 			if path, err = os.Executable(); err != nil {
@@ -123,25 +137,30 @@ func namesProcess(entry string, pid int) bool {
 
 // launcherName is the argv[0] under which this program acts as a launcher. A child's process ID is
 // not known before it starts, so the launcher writes its own ID into the environment, and then
-// replaces itself with the command. Its arguments are the parent's ID, the command's path and argv.
+// replaces itself with the command. Its arguments are the parent's ID, the paths of Command.Files,
+// and the command's path and argv.
 const launcherName = "hizo-launcher"
 
 func init() {
-	if len(os.Args) < 4 || os.Args[0] != launcherName {
+	if len(os.Args) < 5 || os.Args[0] != launcherName {
 		return
 	}
 	parent, _ := strconv.Atoi(os.Args[1])
+	shared := strings.Fields(os.Args[2])
+	self, selfErr := os.Readlink("/proc/self") // unlike os.Getpid, valid in the PID namespace of /proc
 	var env []string
 	for _, entry := range os.Environ() {
-		switch key, _, _ := strings.Cut(entry, "="); {
+		switch key, value, _ := strings.Cut(entry, "="); {
+		case selfErr == nil && slices.Contains(shared, value):
+			env = append(env, key+"="+strings.Replace(value, "self", self, 1))
 		case namesProcess(entry, parent):
 			env = append(env, key+"="+strconv.Itoa(os.Getpid()))
 		case key != "LISTEN_PIDFDID": // this optional variable identifies the parent too
 			env = append(env, entry)
 		}
 	}
-	err := syscall.Exec(os.Args[2], os.Args[3:], env)
-	fmt.Fprintf(os.Stderr, "hizo: cannot run %q: %v: check the command\n", os.Args[3], err)
+	err := syscall.Exec(os.Args[3], os.Args[4:], env)
+	fmt.Fprintf(os.Stderr, "hizo: cannot run %q: %v: check the command\n", os.Args[4], err)
 	if errors.Is(err, fs.ErrNotExist) { // use the exit codes of shells
 		os.Exit(127)
 	}

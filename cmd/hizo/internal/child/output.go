@@ -53,12 +53,12 @@ func (o *outputs) pipe(to *os.File) (*os.File, error) {
 	return w, nil
 }
 
-func (o *outputs) start(p *mask.Patterns) {
+func (o *outputs) start(masks *mask.Set) {
 	for i, from := range o.from {
 		o.copies.Go(func() {
 			// The copy stops with EIO when the PTY closes, or with EPIPE when our own output is
 			// closed.
-			_ = p.Copy(stream{o, o.to[i]}, io.TeeReader(from, (*counter)(&o.read)))
+			_ = masks.Copy(stream{o, o.to[i]}, io.TeeReader(from, (*counter)(&o.read)))
 			from.Close() // the child gets SIGPIPE if it writes again
 		})
 	}

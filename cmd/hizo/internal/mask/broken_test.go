@@ -87,7 +87,9 @@ func TestCopyReleasesLines(t *testing.T) {
 		r, w := io.Pipe()
 		defer w.Close()
 		out := make(writes, 100)
-		go func() { _ = mask.New([]byte("hunter2-hunter3")).Copy(out, r) }()
+		var set mask.Set
+		set.Put("", []byte("hunter2-hunter3"))
+		go func() { _ = set.Copy(out, r) }()
 		for _, step := range []struct {
 			in    string
 			pause time.Duration

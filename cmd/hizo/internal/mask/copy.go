@@ -17,8 +17,8 @@ const continuationWait = 500 * time.Millisecond
 // Unlike a bare Masker, Copy does not hold back a complete line or a prompt until more output
 // arrives. If the text before an interruption matches fewer than 4 bytes of a value, it is written
 // at once, and otherwise after 500 ms without output. The rest of the value is masked in any case.
-func (p *Patterns) Copy(w io.Writer, r io.Reader) error {
-	m := p.Masker(w)
+func (s *Set) Copy(w io.Writer, r io.Reader) error {
+	m := s.Masker(w)
 	// If this write fails, the next one reports the error.
 	idle := time.AfterFunc(continuationWait, func() { _ = m.releaseBelow(math.MaxInt32) })
 	defer idle.Stop()

@@ -151,10 +151,11 @@ func (p *Patterns) Wipe() {
 // Masker is an io.WriteCloser that writes to another writer with all patterns replaced. It may be
 // used by several goroutines.
 type Masker struct {
-	p *Patterns
-	w io.Writer
+	set *Set // supplies newer patterns; nil if they never change
+	w   io.Writer
 
 	mu      sync.Mutex
+	p       *Patterns
 	at      int32
 	pending []byte // buffered bytes that may be the start of a pattern
 	marks   []mark // one for each pending byte
@@ -181,6 +182,11 @@ func (p *Patterns) Masker(w io.Writer) *Masker { return &Masker{p: p, w: w} }
 func (m *Masker) Write(b []byte) (int, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+	if m.set != nil {
+		if p := m.set.latest(); p != m.p {
+			m.use(p)
+		}
+	}
 	for _, c := range b {
 		m.at = m.p.next(m.at, c)
 		m.pending = append(m.pending, c)

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"net/url"
 	"regexp"
+	"slices"
 	"strings"
 
 	"github.com/hizo/hizo/api/name/spelling"
@@ -44,6 +45,18 @@ func Parts(value []byte) [][]byte {
 	var p parts
 	p.search(string(value), 0)
 	return p
+}
+
+// Credentials returns what to hide of a variable that is not known to be secret: the value if the
+// name suggests a credential, or its Parts if it has a URL with a password.
+func Credentials(name, value string) [][]byte {
+	switch {
+	case len(value) >= spelling.MinLen && secretName.MatchString(name):
+		return [][]byte{[]byte(value)}
+	case slices.ContainsFunc(userinfo.FindAllStringSubmatch(value, -1), func(m []string) bool { return m[2] != "" }):
+		return Parts([]byte(value))
+	}
+	return nil
 }
 
 type parts [][]byte

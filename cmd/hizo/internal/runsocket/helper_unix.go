@@ -10,12 +10,12 @@ import (
 	"os"
 	"os/exec"
 	"os/signal"
-	"strconv"
 	"syscall"
 	"time"
 
 	"golang.org/x/sys/unix"
 
+	"github.com/hizo/hizo/cmd/hizo/internal/child"
 	"github.com/hizo/hizo/cmd/hizo/internal/cli"
 	"github.com/hizo/hizo/cmd/hizo/internal/joblogin"
 	"github.com/hizo/hizo/cmd/hizo/internal/launch"
@@ -99,7 +99,7 @@ func RunHelper(s *cli.Session) error {
 	launch.HardenProcess()
 	// systemd and Slurm signal all processes of a job, and the command may need values as it stops.
 	signal.Ignore(unix.SIGHUP, unix.SIGINT, unix.SIGQUIT, unix.SIGTERM)
-	closeInherited()
+	child.CloseInherited(handoverFD)
 	from := os.NewFile(handoverFD, "handover")
 	_, _ = from.Write([]byte{0}) // fails if the run has not waited for it
 	var h handover
@@ -133,16 +133,4 @@ func RunHelper(s *cli.Session) error {
 	}()
 	(&Server{Scope: h.Scope}).Serve(ctx, l, cluster, keep)
 	return nil
-}
-
-// closeInherited closes the descriptors that are meant for the command, so that closing one there
-// has its usual effect. Those that this process has opened have the close-on-exec flag.
-func closeInherited() {
-	entries, _ := os.ReadDir("/dev/fd")
-	for _, e := range entries {
-		fd, _ := strconv.Atoi(e.Name())
-		if flags, err := unix.FcntlInt(uintptr(fd), unix.F_GETFD, 0); fd > handoverFD && err == nil && flags == 0 {
-			_ = unix.Close(fd)
-		}
-	}
 }

@@ -76,7 +76,8 @@ func (s Scope) check(wants []values.Want) error {
 // Server serves the socket of one run.
 type Server struct {
 	Scope
-	cluster *client.Client
+	Observer Observer // can be nil
+	cluster  *client.Client
 
 	mu     sync.Mutex
 	leased map[string]secret.Bytes // the run's leases and upstreams, by reference
@@ -111,7 +112,7 @@ func (s *Server) lease(ref string) (secret.Bytes, error) {
 const keepAfter = 20 * time.Second
 
 func (s *Server) route(onDemand http.Handler) http.Handler {
-	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	return s.Observer.wrap(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		var req sockapi.Request
 		var wants []values.Want
 		var err error
@@ -137,7 +138,7 @@ func (s *Server) route(onDemand http.Handler) http.Handler {
 			return
 		}
 		sockapi.ReplyValues(w, set)
-	})
+	}))
 }
 
 // resolve fetches the values of a request from the cluster.

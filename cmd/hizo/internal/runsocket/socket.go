@@ -142,32 +142,43 @@ func Enclosing() string {
 	return ""
 }
 
-// Resolve asks the run at path for values.
-func Resolve(ctx context.Context, path string, req sockapi.Request) (*values.Set, error) {
-	conn, err := new(net.Dialer).DialContext(ctx, "unix", path)
+// roundTrip sends a request to the run at path. The connection is closed when the request's context
+// is done.
+func roundTrip(path string, r *http.Request) (resp *http.Response, _ error) {
+	conn, err := new(net.Dialer).DialContext(r.Context(), "unix", path)
 	if err != nil {
 		return nil, fmt.Errorf("the enclosing `hizo run` has ended (%w): pass --no-socket, or unset %s", err, Variable)
 	}
-	defer conn.Close()
+	context.AfterFunc(r.Context(), func() { conn.Close() })
 	// After the run has ended, another user could create a socket at the same path.
 	if uid, err := sockpeer.UID(conn); err == nil && int(uid) != os.Geteuid() {
 		return nil, fmt.Errorf("%s belongs to another user: pass --no-socket, or unset %s", path, Variable)
 	}
+	if err = r.Write(conn); err == nil {
+		resp, err = http.ReadResponse(bufio.NewReader(conn), r)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("the enclosing `hizo run` did not respond: %w", err)
+	}
+	return resp, nil
+}
+
+// Resolve asks the run at path for values.
+func Resolve(ctx context.Context, path string, req sockapi.Request) (*values.Set, error) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
 	body, _ := json.Marshal(req) // a Request has only types that can be encoded
 	post, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://run/v1/resolve", bytes.NewReader(body))
 	if err != nil {
 		return nil, err
 	}
-	var resp *http.Response
-	var got sockapi.Response
-	if err = post.Write(conn); err == nil {
-		resp, err = http.ReadResponse(bufio.NewReader(conn), post)
-	}
-	if err == nil {
-		defer resp.Body.Close()
-		err = json.NewDecoder(resp.Body).Decode(&got)
-	}
+	resp, err := roundTrip(path, post)
 	if err != nil {
+		return nil, err
+	}
+	defer resp.Body.Close()
+	var got sockapi.Response
+	if err := json.NewDecoder(resp.Body).Decode(&got); err != nil {
 		return nil, fmt.Errorf("the enclosing `hizo run` did not respond: %w", err)
 	}
 	if resp.StatusCode != http.StatusOK {

@@ -48,6 +48,7 @@ func (j *runJob) keepIDTokens(s *cli.Session, dir *ramdir.Dir) (stop func(), _ e
 	var renewing sync.WaitGroup
 	stop = func() { cancel(); renewing.Wait() }
 	for _, f := range j.idTokens {
+		var masked [][]byte
 		write := func(ctx context.Context) (time.Duration, error) {
 			token, ttl, err := inject.FetchIDToken(ctx, s.Client.IDTokens(), f.audience, j.wants.Execution)
 			if client.IsDenial(err) {
@@ -58,6 +59,7 @@ func (j *runJob) keepIDTokens(s *cli.Session, dir *ramdir.Dir) (stop func(), _ e
 				return 0, err
 			}
 			defer token.Wipe()
+			masked = j.masks.addIDToken(f.variable, masked, token.Reveal())
 			return ttl, dir.Write(f.variable, token.Reveal(), j.mode)
 		}
 		ttl, err := write(s.Ctx)

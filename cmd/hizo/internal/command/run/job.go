@@ -12,7 +12,6 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/cli"
 	"github.com/hizo/hizo/cmd/hizo/internal/dotenv"
 	"github.com/hizo/hizo/cmd/hizo/internal/launch"
-	"github.com/hizo/hizo/cmd/hizo/internal/mask"
 	"github.com/hizo/hizo/cmd/hizo/internal/ramdir"
 	"github.com/hizo/hizo/cmd/hizo/internal/runsocket"
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
@@ -31,7 +30,7 @@ type runJob struct {
 	inherited []string    // environment of this process, without credentials
 	mode      os.FileMode // permissions of the in-memory secret files
 	dir       *ramdir.Dir // directory of the in-memory secret files, or nil if there are none
-	masks     *maskSet    // values to mask in the output; nil disables masking
+	masks     *masks      // values to mask in the output; nil disables masking
 
 	added  []string          // NAME=VALUE entries that describe the run's socket
 	server *runsocket.Server // nil unless this process serves the socket
@@ -40,6 +39,13 @@ type runJob struct {
 func (j *runJob) hasFiles() bool {
 	return len(j.idTokens)+len(j.templates.given) > 0 ||
 		slices.ContainsFunc(j.vars, func(v variable) bool { return v.as == asFile })
+}
+
+// losesValuesOnExit reports whether the flags give the command something that ends with its main
+// process. This process then stays the parent, and warns of the processes that are left.
+func (j *runJob) losesValuesOnExit() bool {
+	return j.masks != nil || j.hasFiles() ||
+		slices.ContainsFunc(j.vars, func(v variable) bool { return v.as == asDescriptor })
 }
 
 // getenv returns the value that an environment variable of the command is known to have before any
@@ -83,6 +89,7 @@ func (j *runJob) Live(name string) bool {
 
 // Update implements supervise.Job.
 func (j *runJob) Update(set *values.Set) error {
+	j.masks.addSet(set, &j.templates)
 	if j.server != nil {
 		j.server.Update(set)
 	}
@@ -134,7 +141,8 @@ func (j *runJob) Command(set *values.Set) (child.Command, error) {
 	}
 	cmd.Env = values.BypassProxy(cmd.Env, set)
 	if j.masks != nil {
-		cmd.Masks = j.masks.with(set, j.templates.spellings(set)...)
+		j.masks.addLiterals(j.vars, cmd.Env)
+		cmd.Masks = &j.masks.Set
 		// HIZO_MASK tells the Python package to mask its process's logs before a tool captures them.
 		cmd.Env = slices.DeleteFunc(cmd.Env, func(entry string) bool { return strings.HasPrefix(entry, "HIZO_MASK=") })
 		cmd.Env = append(cmd.Env, "HIZO_MASK=1")
@@ -230,63 +238,6 @@ func addVariable(cmd *child.Command, name string, value []byte) error {
 	}
 	cmd.Env = append(cmd.Env, name+"="+string(value))
 	return values.Resolved(name, value)
-}
-
-// maskSet collects the secret values to hide in the command's output. It also keeps values that
-// have been replaced, because the command may still print them.
-type maskSet struct {
-	note   func(format string, args ...any)
-	values [][]byte // oldest first
-	made   *mask.Patterns
-}
-
-// maxReplaced limits the bytes of the replaced values that a maskSet keeps. Their patterns take
-// several hundred times as much memory, and a Writer can replace a value any number of times.
-const maxReplaced = 256 << 10
-
-// dropReplaced drops the oldest replaced values until the others fit into maxReplaced.
-func (m *maskSet) dropReplaced(current [][]byte) {
-	for i, size := len(m.values)-1, 0; i >= 0; i-- {
-		if slices.ContainsFunc(current, func(b []byte) bool { return bytes.Equal(b, m.values[i]) }) {
-			continue
-		}
-		if size += len(m.values[i]); size > maxReplaced {
-			clear(m.values[i])
-			m.values = slices.Delete(m.values, i, i+1)
-		}
-	}
-}
-
-// with adds the values of a set and other spellings of them, and returns the patterns of all values.
-func (m *maskSet) with(set *values.Set, spellings ...[]byte) *mask.Patterns {
-	grown := m.made == nil
-	var current [][]byte
-	for _, v := range set.WithParts() {
-		b := v.Bytes.Reveal()
-		current = append(current, b)
-		if v.Brokered || slices.ContainsFunc(m.values, func(old []byte) bool { return bytes.Equal(old, b) }) {
-			continue
-		}
-		if len(b) > 0 && len(b) < 4 {
-			m.note("warning: a value has only %d bytes: they are masked wherever they occur in the output", len(b))
-		}
-		m.values = append(m.values, bytes.Clone(b))
-		grown = true
-	}
-	for _, b := range spellings {
-		same := func(other []byte) bool { return bytes.Equal(other, b) }
-		if !slices.ContainsFunc(current, same) && !slices.ContainsFunc(m.values, same) {
-			m.values, grown = append(m.values, b), true
-		}
-		current = append(current, b)
-	}
-	if grown {
-		m.dropReplaced(current)
-		// Build a new mask.Patterns instead of modifying the old one, which may still be masking
-		// the previous command's output.
-		m.made = mask.New(m.values...)
-	}
-	return m.made
 }
 
 // GuardCmd is a hidden command that `hizo run --secret-file` starts as a separate process. That

@@ -32,7 +32,7 @@ type Cmd struct {
 	AllowReserved bool         `group:"variables" help:"Allow setting PATH, HOME, LD_*, LC_* and other variables that control which code runs."`
 
 	SecretFile []string `group:"files" sep:"none" placeholder:"NAME=hizo://VAULT/PATH#FIELD" help:"Write a value to an in-memory file (tmpfs) and set the variable to its path. The file is removed when the command exits. On macOS and Windows, the file is on disk."`
-	SecretFD   []string `group:"files" name:"secret-fd" sep:"none" placeholder:"NAME=hizo://VAULT/PATH#FIELD" help:"Pass a value as an unnamed open file and set the variable to its path (/proc/PID/fd/N). The path ends with the command's main process. If subprocesses need the file, use --secret-file and wait for them."`
+	SecretFD   []string `group:"files" name:"secret-fd" sep:"none" placeholder:"NAME=hizo://VAULT/PATH#FIELD" help:"Pass a value as an unnamed open file and set the variable to its path (/proc/PID/fd/N). Subprocesses can open the path until the command's main process exits."`
 	IDToken    []string `group:"files" name:"id-token" sep:"none" placeholder:"[NAME=]AUDIENCE" help:"Keep a valid ID token for the pipeline in an in-memory file. The variable NAME holds its path (default: HIZO_ID_TOKEN_FILE)."`
 	SecretDir  string   `group:"files" type:"path" placeholder:"DIR" help:"Directory in memory (tmpfs) for --secret-file (default: XDG_RUNTIME_DIR, /run/user/UID or /dev/shm)."`
 	SecretMode string   `group:"files" default:"0400" placeholder:"MODE" help:"File mode for --secret-file and --secret-fd."`
@@ -75,6 +75,9 @@ func (c *Cmd) Run(s *cli.Session) error {
 		return err
 	}
 	job.files.note = s.Note
+	if c.Mask {
+		job.masks = &masks{note: s.Note}
+	}
 	reaction, stop, err := c.parseReaction()
 	if err != nil {
 		return err
@@ -124,13 +127,12 @@ func (c *Cmd) Run(s *cli.Session) error {
 		s.Note("hizo: this guards against accidents, not against hostile code (see --untrusted): %v", exposed)
 	}
 	servesAsInit := os.Getpid() == 1 && socket.socket != nil // see runsocket.Socket.StartHelper
-	if !c.Mask && !job.wants.Consumer && !job.hasFiles() && !source.Leased() && !servesAsInit {
+	if !job.losesValuesOnExit() && !job.wants.Consumer && !source.Leased() && !servesAsInit {
 		socket.handOver()
 		cmd, err := job.Command(set)
 		if err != nil {
 			return err
 		}
-		shareDescriptors(&cmd)
 		set.Wipe()
 		s.Close()
 		s.Flush()
@@ -141,7 +143,7 @@ func (c *Cmd) Run(s *cli.Session) error {
 	if err != nil {
 		return launch.CannotStart(s, argv[0], err)
 	}
-	if c.Mask || job.hasFiles() || source.Leased() {
+	if job.losesValuesOnExit() || source.Leased() {
 		warnOfLeftovers(s.Note)
 	}
 	return &cli.ExitError{Code: status.ExitCode()}
@@ -174,9 +176,6 @@ func (c *Cmd) supervise(
 		if err != nil {
 			return child.Status{}, err
 		}
-	}
-	if c.Mask {
-		job.masks = &maskSet{note: s.Note}
 	}
 	cfg.Job, cfg.First, cfg.Note = job, set, s.Note
 	if cfg.OnChange.Kind == supervise.Exec {

@@ -7,7 +7,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/hizo/hizo/cmd/hizo/internal/mask"
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
 	"github.com/hizo/hizo/crypto/secret"
 )
@@ -45,38 +44,6 @@ func TestEnvironment(t *testing.T) {
 		if err == nil || strings.Contains(err.Error(), "hunter2") || !strings.Contains(err.Error(), "--secret-file") {
 			t.Errorf("%s: got %v", what, err)
 		}
-	}
-}
-
-// Old values stay masked after an update, because the command may still print them.
-func TestMasksGrow(t *testing.T) {
-	m := &maskSet{note: t.Logf}
-	through := func(p *mask.Patterns, text string) string {
-		var out strings.Builder
-		w := p.Masker(&out)
-		if _, err := w.Write([]byte(text)); err != nil {
-			t.Fatal(err)
-		}
-		w.Close()
-		return out.String()
-	}
-	set := func(value string) *values.Set {
-		return &values.Set{Values: []values.Value{{Name: "PW", Bytes: secret.New([]byte(value))}}}
-	}
-	first := m.with(set("hunter-one"))
-	second := m.with(set("hunter-two"))
-	if got := through(second, "hunter-one hunter-two"); got != "**** ****" {
-		t.Errorf("got %q", got)
-	}
-	if got := through(first, "hunter-one hunter-two"); got != "**** hunter-two" {
-		t.Errorf("the first patterns were changed: %q", got)
-	}
-	if m.with(set("hunter-one")) != second {
-		t.Error("patterns were made again for nothing")
-	}
-	m.values = append(m.values, make([]byte, maxReplaced-len("hunter-two"))) // another replaced value
-	if got := through(m.with(set("hunter-six")), "hunter-one hunter-two hunter-six"); got != "hunter-one **** ****" {
-		t.Errorf("only the oldest value must be dropped: %q", got)
 	}
 }
 

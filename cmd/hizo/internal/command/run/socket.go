@@ -2,6 +2,7 @@ package run
 
 import (
 	"context"
+	"os"
 	"slices"
 	"strings"
 
@@ -31,6 +32,7 @@ type jobSocket struct {
 	session *cli.Session
 	job     *runJob
 	socket  *runsocket.Socket // nil if this run serves none
+	outer   string            // the enclosing run's socket, if socket only forwards to it
 	stop    func()            // stops the server in this process; nil if there is none
 }
 
@@ -42,9 +44,11 @@ func (c *Cmd) openSocket(s *cli.Session, job *runJob, source *values.Cluster) *j
 	case !c.usesSocket():
 		k.fail(nil)
 	case source.Client() == nil:
-		if path := runsocket.Enclosing(); path != "" && (source.Outer != nil || !job.pristine) {
-			job.inherit(runsocket.Variable, path)
-			job.inherit(overridesVariable, job.overrides())
+		switch path := runsocket.Enclosing(); {
+		case path != "" && (source.Outer != nil || !job.pristine):
+			k.join(path)
+		case path != "" || os.Getenv(noSocketVariable) != "":
+			k.fail(nil)
 		}
 	default:
 		job.inherit(overridesVariable, "")
@@ -52,7 +56,7 @@ func (c *Cmd) openSocket(s *cli.Session, job *runJob, source *values.Cluster) *j
 		if k.socket, err = runsocket.Listen(); err == nil {
 			err = k.describeCluster()
 		}
-		if err == nil && !c.Mask && !job.wants.Consumer && !job.hasFiles() {
+		if err == nil && !job.losesValuesOnExit() && !job.wants.Consumer {
 			err = k.socket.StartHelper()
 		}
 		if err != nil {
@@ -62,15 +66,31 @@ func (c *Cmd) openSocket(s *cli.Session, job *runJob, source *values.Cluster) *j
 	return k
 }
 
+// join gives the command the socket of the enclosing run. With --mask, the command gets a socket that
+// forwards to it, so that this run sees the values.
+func (k *jobSocket) join(path string) {
+	k.job.inherit(runsocket.Variable, path)
+	k.job.inherit(overridesVariable, k.job.overrides())
+	cluster, running := runsocket.EnclosingCluster()
+	if !running || k.job.masks == nil {
+		return
+	}
+	var err error
+	if k.socket, err = runsocket.Listen(); err == nil {
+		k.outer, err = path, k.socket.Describe(cluster)
+	}
+	if err != nil {
+		k.fail(err)
+	}
+}
+
 // fail continues without a socket, and reports err unless it is nil.
 func (k *jobSocket) fail(err error) {
 	if err != nil {
 		k.session.Note("warning: the command gets no socket, so hizo.get() will fail (%v): pass --no-socket to accept that", err)
 	}
 	k.close()
-	if !k.job.pristine {
-		k.job.inherit(noSocketVariable, "1")
-	}
+	k.job.inherit(noSocketVariable, "1")
 	if runsocket.Enclosing() != "" { // that run may have another identity
 		k.job.inherit(runsocket.Variable, "")
 		k.job.inherit(overridesVariable, "")
@@ -116,6 +136,10 @@ func (k *jobSocket) serve() {
 	if k.socket == nil {
 		return
 	}
+	if k.outer != "" {
+		k.start(func(ctx context.Context) { runsocket.Forward(ctx, k.socket, k.outer, k.job.masks.observer()) })
+		return
+	}
 	k.socket.StopHelper()
 	cluster, keep := k.session.Client, k.cmd.KeepQuietly
 	if !k.cmd.Private() {
@@ -128,17 +152,23 @@ func (k *jobSocket) serve() {
 			return
 		}
 	}
+	server := &runsocket.Server{Scope: k.scope(), Observer: k.job.masks.observer()}
+	k.job.server = server
+	k.start(func(ctx context.Context) { server.Serve(ctx, k.socket, cluster, keep) })
+}
+
+// start calls serve in the background, and gives the command the socket's path.
+func (k *jobSocket) start(serve func(context.Context)) {
 	ctx, cancel := context.WithCancel(k.session.Ctx)
-	server, done := &runsocket.Server{Scope: k.scope()}, make(chan struct{})
+	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		server.Serve(ctx, k.socket, cluster, keep)
+		serve(ctx)
 	}()
 	k.stop = func() {
 		cancel()
 		<-done
 	}
-	k.job.server = server
 	k.job.inherit(runsocket.Variable, k.socket.Path)
 }
 
@@ -155,9 +185,8 @@ func (k *jobSocket) close() {
 // inherit sets a variable that the command gets even with --pristine, unless the job sets it. An
 // empty value removes an inherited variable.
 func (j *runJob) inherit(key, value string) {
-	j.inherited = slices.DeleteFunc(slices.Clone(j.inherited), func(entry string) bool {
-		return strings.HasPrefix(entry, key+"=")
-	})
+	isKey := func(entry string) bool { return strings.HasPrefix(entry, key+"=") }
+	j.inherited, j.added = slices.DeleteFunc(slices.Clone(j.inherited), isKey), slices.DeleteFunc(j.added, isKey)
 	if value != "" && !slices.ContainsFunc(j.vars, func(v variable) bool { return v.name == key }) {
 		j.added = append(j.added, key+"="+value)
 	}

@@ -5,28 +5,27 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-
-	"github.com/hizo/hizo/cmd/hizo/internal/child"
-	"github.com/hizo/hizo/cmd/hizo/internal/launch"
+	"time"
 )
 
-// shareDescriptors makes the paths of --secret-fd work in subprocesses that have not inherited the
-// descriptors. The command must replace this process, so that it has the same process ID.
-func shareDescriptors(cmd *child.Command) {
-	for _, f := range cmd.Files {
-		pid, err := os.Readlink("/proc/self") // unlike os.Getpid, valid in the PID namespace of /proc
-		for i, entry := range cmd.Env {
-			if key, path, _ := strings.Cut(entry, "="); err == nil && key == f.Name() && path == launch.DescriptorPath(f) {
-				cmd.Env[i] = key + "=" + strings.Replace(path, "self", pid, 1)
-			}
-		}
+// leftoverGrace is how long descendants may take to exit after the command. The helper processes of
+// Python's multiprocessing exit only when they notice that their parent has.
+const leftoverGrace = time.Second
+
+// warnOfLeftovers warns if descendants of the command keep running after it has exited.
+func warnOfLeftovers(note func(format string, args ...any)) {
+	left := leftovers()
+	for end := time.Now().Add(leftoverGrace); len(left) > 0 && time.Now().Before(end); left = leftovers() {
+		time.Sleep(10 * time.Millisecond)
+	}
+	if len(left) > 0 {
+		note("warning: the command has left processes running, such as %s. They lose this run's secret files, leases, socket and masked output: keep the command in the foreground", left[0])
 	}
 }
 
-// warnOfLeftovers warns if descendants of the command are still running after it has exited. On
-// Linux, this process has adopted them. On other systems it finds none.
-func warnOfLeftovers(note func(format string, args ...any)) {
-	var left []string
+// leftovers returns "PID (NAME)" for each running descendant of the command that this process has
+// adopted. It finds none on systems other than Linux.
+func leftovers() (left []string) {
 	lists, _ := filepath.Glob("/proc/self/task/*/children")
 	for _, list := range lists {
 		pids, _ := os.ReadFile(list)
@@ -39,9 +38,7 @@ func warnOfLeftovers(note func(format string, args ...any)) {
 			}
 		}
 	}
-	if len(left) > 0 {
-		note("warning: the command has left processes running, such as %s. They lose this run's secret files, leases, socket and masked output: keep the command in the foreground", left[0])
-	}
+	return left
 }
 
 // warnOfDotenv warns if a file named .env holds references or encrypted variables. Some programs

@@ -1,0 +1,76 @@
+package run
+
+import (
+	"slices"
+
+	"github.com/hizo/hizo/api/name/spelling"
+	"github.com/hizo/hizo/cmd/hizo/internal/dotenv"
+	"github.com/hizo/hizo/cmd/hizo/internal/mask"
+	"github.com/hizo/hizo/cmd/hizo/internal/runsocket"
+	"github.com/hizo/hizo/cmd/hizo/internal/values"
+)
+
+// masks collects the values to hide in the command's output. Each value must be added before the
+// command can read it. A nil pointer means that the output is not masked.
+type masks struct {
+	mask.Set
+	note func(format string, args ...any)
+}
+
+// add replaces the values of a source.
+func (m *masks) add(source string, all ...values.Value) {
+	var secrets [][]byte
+	for _, v := range (&values.Set{Values: all}).WithParts() {
+		if !v.Brokered {
+			secrets = append(secrets, v.Bytes.Reveal())
+		}
+	}
+	for _, b := range m.Put(source, secrets...) {
+		if len(b) > 0 && len(b) < spelling.MinLen {
+			m.note("warning: a value has only %d bytes: they are masked wherever they occur in the output", len(b))
+		}
+	}
+}
+
+// observer returns the observer for the run's socket.
+func (m *masks) observer() runsocket.Observer {
+	if m == nil {
+		return nil
+	}
+	return m.add
+}
+
+// addSet adds the run's own values, also as the templates spell them.
+func (m *masks) addSet(set *values.Set, t *templates) {
+	if m == nil || set.Denied != nil {
+		return
+	}
+	for _, v := range set.Values {
+		m.add("variable "+v.Name, v)
+	}
+	m.Put("templates", t.spellings(set)...)
+}
+
+// addLiterals adds the literal values of env files that look like credentials.
+func (m *masks) addLiterals(vars []variable, environ []string) {
+	for key, value := range dotenv.Environ(environ) {
+		literal := func(v variable) bool { return v.name == key && v.assignment > 0 && v.want == nil }
+		if slices.ContainsFunc(vars, literal) {
+			m.Put("literal "+key, mask.Credentials(key, value)...)
+		}
+	}
+}
+
+// addIDToken adds a token to the recent ones of a variable, and returns them. A token is renewed
+// after a third of its lifetime, so those before the last four have expired.
+func (m *masks) addIDToken(variable string, recent [][]byte, token []byte) [][]byte {
+	if m == nil {
+		return nil
+	}
+	if recent = append(recent, slices.Clone(token)); len(recent) > 4 {
+		m.Remove(recent[0])
+		recent = recent[1:]
+	}
+	m.Put("ID token "+variable, recent...)
+	return recent
+}
