@@ -302,7 +302,7 @@ class Client:
 
         addrs = [address.strip() for address in setting("addrs").split(",")]
         jwt_file = "" if setting("token_file") else os.environ.get("HIZO_WORKLOAD_TOKEN_FILE", "")
-        in_run = os.environ.get("HIZO_NO_SOCKET") or os.environ.get("HIZO_AGENT", "").endswith("/hizo-run.sock")
+        in_run = os.environ.get("HIZO_NO_SAVED_LOGIN") or os.environ.get("HIZO_AGENT", "").endswith("/hizo-run.sock")
         if in_run and not setting("token_file") and not jwt_file:
             message = "inside `hizo run`, the default token file is not used, because it may belong to another identity"
             raise Invalid("NOT_CONFIGURED", message, "use the run's socket (no --no-socket, no addrs), or name a token_file")
@@ -371,7 +371,7 @@ _shared = functools.cache(Client)
 
 def _inherited_login() -> dict[str, str]:
     """Describes the login of a client without settings, which workers inherit. It is empty if there is none."""
-    names = "HIZO_AGENT", "HIZO_TOKEN_FILE", "HIZO_WORKLOAD_TOKEN_FILE", "HIZO_NO_SOCKET", "HIZO_CONTEXT"
+    names = "HIZO_AGENT", "HIZO_TOKEN_FILE", "HIZO_WORKLOAD_TOKEN_FILE", "HIZO_NO_SAVED_LOGIN", "HIZO_CONTEXT"
     with _fork.importing:
         from ._context import saved_logins
     return {name: value for name in names if (value := os.environ.get(name))} or saved_logins()

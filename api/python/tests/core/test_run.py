@@ -100,6 +100,7 @@ def test_encrypted_variables(cluster, use, tmp_path):
 @pytest.mark.parametrize(
     "flags",
     [
+        ["--no-pipeline"],  # fetches nothing, so it does not log in
         ["--no-socket"],
         ["--no-socket", "--pristine"],
         ["--no-socket", "--", HIZO, "run", "--no-pipeline", "--pristine"],
@@ -169,7 +170,7 @@ def test_overrides_of_a_nested_run_stay(job, secret, tmp_path):
 
 def test_a_nested_run_can_drop_the_socket(job):
     nested = [HIZO, "run", "--", HIZO, "run", "--no-socket", "--no-pipeline", "--"]
-    assert run(*nested, "sh", "-c", 'echo "$HIZO_AGENT,$HIZO_NO_SOCKET"', env=job.direct()) == ",1"
+    assert run(*nested, "sh", "-c", 'echo "$HIZO_AGENT,$HIZO_NO_SAVED_LOGIN"', env=job.direct()) == ",1"
 
 
 def test_a_nested_run_without_a_socket_does_not_change_identity(job):
@@ -178,6 +179,18 @@ def test_a_nested_run_without_a_socket_does_not_change_identity(job):
     with pytest.raises(AssertionError, match="another identity"):
         run(*nested, "--", "true", env=login)
     run(*nested, "--token-file", login["HIZO_TOKEN_FILE"], "--", "true", env=login)
+
+
+def test_commands_do_not_use_the_saved_login_of_another_identity(cluster, job, tmp_path):
+    saved = {"XDG_CONFIG_HOME": str(tmp_path)}
+    flags = ["--addrs", cluster.admin_env["HIZO_ADDRS"], "--cacert", cluster.admin_env["HIZO_CACERT"], "--user", "admin"]
+    password = Path(cluster.admin_env["HIZO_TOKEN_FILE"]).with_name("admin.password").read_text()
+    run(HIZO, "login", *flags, "--password-stdin", stdin=password, env=saved)
+    cluster.hizo(f"pipeline allow {job.pipeline} user/admin")
+    whoami = [HIZO, "run", "--pipeline", job.pipeline, "--", HIZO, "whoami"]
+    assert "user/admin" in run(*whoami, env=saved)
+    with pytest.raises(AssertionError, match="another identity"):
+        run(*whoami, env=saved | job.direct())
 
 
 def test_no_pipeline_limits_the_socket(job, secret, tmp_path):

@@ -122,11 +122,18 @@ func (s *Session) ReadCA() ([]byte, error) {
 // ReadCA.
 func (s *Session) UseCA(ca []byte) { s.caOnce.Do(func() { s.ca = ca }) }
 
+// NoSavedLoginVariable is set by a `hizo run` that has a login of its own, or no socket. Commands and
+// the Python package then do not use the saved login, which may belong to another identity.
+const NoSavedLoginVariable = "HIZO_NO_SAVED_LOGIN"
+
 // Connect returns a client that authenticates with the token file. It contacts the cluster only if
 // a person's login is due for renewal.
 func (s *Session) Connect() (*client.Client, error) {
 	if s.Client != nil {
 		return s.Client, nil
+	}
+	if s.Flags.TokenFile == "" && os.Getenv(NoSavedLoginVariable) != "" {
+		return nil, errors.New("inside this `hizo run`, the saved login is not used, because it may belong to another identity: pass --token-file, or unset " + NoSavedLoginVariable)
 	}
 	cfg, err := s.Config()
 	if err != nil {

@@ -33,8 +33,6 @@ func (c *Cmd) nested(s *cli.Session, wants values.Job) (*values.Cluster, error) 
 	switch {
 	case c.hasLogin(s):
 		return nil, nil
-	case path == "" && os.Getenv(noSocketVariable) != "":
-		return nil, errors.New("inside a `hizo run` without a socket, the saved login is not used, because it may belong to another identity: pass --token-file, or unset " + noSocketVariable)
 	case path == "" || !c.usesSocket():
 		return nil, nil
 	case wants.Consumer || len(c.IDToken) > 0:

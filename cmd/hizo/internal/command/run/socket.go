@@ -18,10 +18,6 @@ type SocketCmd struct{}
 // Run runs the command.
 func (*SocketCmd) Run(s *cli.Session) error { return runsocket.RunHelper(s) }
 
-// noSocketVariable tells the Python package and nested runs that they are in a run without a socket.
-// They then do not use the default token file, which may belong to another identity.
-const noSocketVariable = "HIZO_NO_SOCKET"
-
 // usesSocket reports whether this run serves a socket, or uses that of an enclosing run.
 func (c *Cmd) usesSocket() bool { return !c.NoSocket && !c.Untrusted && !cli.OnWindows }
 
@@ -40,14 +36,18 @@ type jobSocket struct {
 // starts the helper process, which gets ready while the values are fetched.
 func (c *Cmd) openSocket(s *cli.Session, job *runJob, source *values.Cluster) *jobSocket {
 	k := &jobSocket{cmd: c, session: s, job: job}
+	if c.hasLogin(s) || os.Getenv(cli.NoSavedLoginVariable) != "" {
+		job.inherit(cli.NoSavedLoginVariable, "1")
+	}
 	switch {
 	case !c.usesSocket():
 		k.fail(nil)
 	case source.Client() == nil:
 		switch path := runsocket.Enclosing(); {
-		case path != "" && (source.Outer != nil || !job.pristine):
+		case path == "":
+		case !c.hasLogin(s) && (source.Outer != nil || !job.pristine):
 			k.join(path)
-		case path != "" || os.Getenv(noSocketVariable) != "":
+		default:
 			k.fail(nil)
 		}
 	default:
@@ -90,7 +90,7 @@ func (k *jobSocket) fail(err error) {
 		k.session.Note("warning: the command gets no socket, so hizo.get() will fail (%v): pass --no-socket to accept that", err)
 	}
 	k.close()
-	k.job.inherit(noSocketVariable, "1")
+	k.job.inherit(cli.NoSavedLoginVariable, "1")
 	if runsocket.Enclosing() != "" { // that run may have another identity
 		k.job.inherit(runsocket.Variable, "")
 		k.job.inherit(overridesVariable, "")
