@@ -76,6 +76,7 @@ func restoreInto(
 	req := recovery.RestoreRequest{
 		Open:   func() (io.ReadCloser, error) { return io.NopCloser(bytes.NewReader(file)), nil },
 		Digest: report.Digest, Seed: seed, Shares: []int{1, 2}, Waiver: "a test",
+		OwnCheckpoint: report.OwnCheckpoint(),
 	}
 	if change != nil {
 		change(&req)
@@ -253,11 +254,83 @@ func TestDamagedBackupIsRejected(t *testing.T) {
 	}
 }
 
+func addAuditRecord(t *testing.T, c *clustertest.Cluster) {
+	t.Helper()
+	if _, err := c.Leader().Term().Propose(t.Context(), nil,
+		fsm.Audit{Action: "test", Resource: "cluster", Decision: fsm.Allowed}); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// writerFunc is an io.Writer that calls a function.
+type writerFunc func([]byte) (int, error)
+
+func (f writerFunc) Write(p []byte) (int, error) { return f(p) }
+
+// A backup cannot contain its own audit record. That record alone needs no waiver, but any other does.
+func TestRestoreWithCheckpointAfterBackup(t *testing.T) {
+	t.Parallel()
+	c := clustertest.Start(t, clustertest.Options{Nodes: 1, KeyHolders: 3, Threshold: 2})
+	var file []byte
+	var trust audit.Trust
+	var report audit.BackupReport
+	verify := func() {
+		var err error
+		if report, err = verifyBackup(file, trust); err != nil {
+			t.Fatal(err)
+		}
+	}
+	headAfter := func(records uint64) *recovery.Head {
+		root, err := c.Leader().Store().TreeRoot(report.Header.Records + records)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return &recovery.Head{Size: report.Header.Records + records, Root: root[:]}
+	}
+	fresh := clustertest.New(t, clustertest.Options{Nodes: 1})
+	fresh.Stop(fresh.Nodes[0])
+	restore := func(what string, head *recovery.Head, want error) {
+		seed := seedOf(t, report.Header, c.Shares[0], c.Shares[1])
+		done, err := restoreInto(t, fresh.Nodes[0], file, report, seed, func(r *recovery.RestoreRequest) {
+			r.Waiver, r.Checkpoint = "", head
+		})
+		if !errors.Is(err, want) || done.Lost != 0 {
+			t.Fatalf("%s: %v with %d lost records, want %v", what, err, done.Lost, want)
+		}
+	}
+
+	_, trust = backedUp(t, c)
+	if _, err := c.Leader().Backup(t.Context(), "busy", "test", writerFunc(func(p []byte) (int, error) {
+		if len(file) == 0 {
+			addAuditRecord(t, c)
+		}
+		file = append(file, p...)
+		return len(p), nil
+	})); err != nil {
+		t.Fatal(err)
+	}
+	verify()
+	restore("one record that is not the backup's", headAfter(1), recovery.ErrRolledBack)
+	restore("a record during the backup", headAfter(report.State.Size-report.Header.Records), recovery.ErrRolledBack)
+
+	for report.State.Size != report.Header.Records+1 { // until no task of the node has written a record in between
+		file, _ = backedUp(t, c)
+		verify()
+	}
+	addAuditRecord(t, c)
+	restore("a record after the backup", headAfter(2), recovery.ErrRolledBack)
+	forked := headAfter(1)
+	forked.Root[0] ^= 1
+	restore("another record in the place of the backup's", forked, recovery.ErrRolledBack)
+	restore("only the backup's record", headAfter(1), nil)
+}
+
 // A rejected restore leaves no files behind.
 func TestRestoreRejects(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, clustertest.Options{Nodes: 1, KeyHolders: 3, Threshold: 2})
 	first, trust := backedUp(t, c)
+	addAuditRecord(t, c)
 	file, _ := backedUp(t, c)
 	report, err := verifyBackup(file, trust)
 	if err != nil {

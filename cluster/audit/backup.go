@@ -22,6 +22,18 @@ type BackupReport struct {
 	Seq    uint64 // sequence number of the backup's audit record
 	Time   int64  // cluster time of the backup's audit record, Unix milliseconds
 	State  State  // state of the audit log at the checkpoint that covers the backup's audit record
+	Root   []byte // root hash of that checkpoint
+}
+
+// OwnCheckpoint returns the root hash of the audit log that consists of the records in the backup and
+// the backup's own record. A backup cannot contain that record, because the record contains the
+// backup's digest. The result is nil if the checkpoint in the backup's proof covers any other record
+// that the backup lacks.
+func (b *BackupReport) OwnCheckpoint() []byte {
+	if b.State.Size != b.Header.Records+1 {
+		return nil
+	}
+	return b.Root
 }
 
 // VerifyBackup reads a whole backup and verifies it offline, without any secret key. A backup is
@@ -57,7 +69,7 @@ func (b *BackupReport) check(p backup.Proof, trust Trust) error {
 	if err != nil {
 		return err
 	}
-	b.State = state
+	b.State, b.Root = state, root[:]
 	if origin := state.Origin(); b.Header.Origin != origin {
 		return fmt.Errorf("it names the log %s, but its proof is from the log %s", b.Header.Origin, origin)
 	}

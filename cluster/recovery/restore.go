@@ -60,6 +60,8 @@ type Head struct {
 type RestoreRequest struct {
 	Open   func() (io.ReadCloser, error) // opens the backup file for reading from the start
 	Digest [32]byte
+	// OwnCheckpoint is the result of audit.BackupReport.OwnCheckpoint for the verified backup.
+	OwnCheckpoint []byte
 	// secret reconstructed from the key holders' Shamir shares (Deal.Combine); the caller wipes it
 	Seed   secret.Bytes
 	Shares []int // numbers of the Shamir shares that were used; written to the audit record
@@ -272,7 +274,8 @@ func (r *restorer) openRoot(cl fsm.Cluster, p backup.Proof) (keyring.Root, error
 // cluster.
 func (r *restorer) checkHead() (err error) {
 	size, head := r.store.AuditSize(), r.req.Checkpoint
-	if r.result.Lost, err = CheckRollback(size, head, r.req.Waiver); err != nil || head == nil || head.Size > size {
+	r.result.Lost, err = CheckRollback(size, r.req.OwnCheckpoint, head, r.req.Waiver)
+	if err != nil || head == nil || head.Size > size {
 		return err
 	}
 	root, err := r.store.TreeRoot(head.Size)
@@ -290,12 +293,15 @@ func (r *restorer) checkHead() (err error) {
 // size of the backup's audit log, with `head`, a checkpoint stored outside the cluster. If `waiver`
 // is empty, it returns an error when records would be lost or head is nil. A non-empty waiver is
 // the operator's reason for restoring anyway.
-func CheckRollback(records uint64, head *Head, waiver string) (lost uint64, err error) {
+//
+// The backup's own record does not count as lost if it is the only one, which is the case if the
+// root of head is `own` (see RestoreRequest.OwnCheckpoint). The restore's record repeats its digest.
+func CheckRollback(records uint64, own []byte, head *Head, waiver string) (lost uint64, err error) {
 	switch {
 	case head == nil && waiver == "":
 		return 0, fmt.Errorf("%w: without a checkpoint kept outside, nothing shows whether this is the newest backup: "+
 			"pass the newest one (--checkpoint FILE), or say why there is none (--waive REASON)", ErrRolledBack)
-	case head == nil || head.Size <= records:
+	case head == nil, head.Size <= records, head.Size == records+1 && own != nil && bytes.Equal(head.Root, own):
 		return 0, nil
 	case waiver == "":
 		return 0, fmt.Errorf("%w: the backup has %d records, and the checkpoint kept outside has %d, so %d would be lost. Look for a newer backup, "+

@@ -30,7 +30,7 @@ type restoreCmd struct {
 	Config      string   `required:"" type:"path" help:"Configuration file (YAML) of the first node of the restored cluster."`
 	Trust       string   `required:"" type:"path" placeholder:"FILE" help:"The trust file that \"hizo cluster init\" wrote, or that the last restore printed."`
 	Checkpoint  string   `type:"path" placeholder:"FILE" help:"Newest checkpoint from \"hizo audit checkpoint\" that you stored outside the cluster."`
-	Waive       string   `placeholder:"REASON" help:"Restore even if there is no checkpoint, or the backup lacks audit records that the checkpoint covers. The reason is recorded in the audit log."`
+	Waive       string   `placeholder:"REASON" help:"Restore even if there is no checkpoint, or the backup lacks audit records that the checkpoint covers, other than its own. The reason is recorded in the audit log."`
 	Time        string   `placeholder:"TIME" help:"Current time from an independent clock, such as 2026-11-24T03:00Z. Required if this machine's time is earlier than the backup's, or days later."`
 	ShareFile   []string `type:"path" sep:"none" placeholder:"FILE" help:"File with a key holder's encrypted or plaintext share (default: prompt, or read one per line from standard input). Can be repeated."`
 	Identity    []string `short:"i" type:"path" sep:"none" placeholder:"FILE" help:"File with an age identity that decrypts a share. Can be repeated."`
@@ -87,7 +87,7 @@ func (c *restoreCmd) restore(ctx context.Context, cfg *config.Config, log *slog.
 	if err := recovery.CheckRestorable(cfg.DataDir); err != nil {
 		return err // fail before asking the key holders for their shares
 	}
-	if _, err := recovery.CheckRollback(h.Records, outside, c.Waive); err != nil {
+	if _, err := recovery.CheckRollback(h.Records, report.OwnCheckpoint(), outside, c.Waive); err != nil {
 		return err
 	}
 	if err := checkTime(cfg.Clock(), h, outside, stated); err != nil {
@@ -108,7 +108,7 @@ func (c *restoreCmd) restore(ctx context.Context, cfg *config.Config, log *slog.
 		Seal: s, Development: cfg.Development, Clock: cfg.Clock, Logger: log,
 	}, recovery.RestoreRequest{
 		Open: open, Digest: report.Digest, Seed: seed, Shares: who, Checkpoint: outside, Waiver: c.Waive,
-		ConfirmedTime: stated,
+		OwnCheckpoint: report.OwnCheckpoint(), ConfirmedTime: stated,
 	})
 	if err != nil {
 		return err

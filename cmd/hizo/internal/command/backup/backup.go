@@ -2,6 +2,7 @@
 package backup
 
 import (
+	"bytes"
 	"context"
 	"encoding/hex"
 	"errors"
@@ -142,6 +143,9 @@ func (c *verifyCmd) Run(s *cli.Session) error {
 			behind = note.Size - h.Records
 			text = fmt.Sprintf("%d audit records, its own among them, up to the checkpoint of %s", behind,
 				audit.TimeText(note.Time))
+		}
+		if behind == 1 && bytes.Equal(note.Root[:], report.OwnCheckpoint()) {
+			text = "only its own audit record: a restore needs no --waive"
 		}
 		rows = append(rows, []string{"missing", text})
 	}
