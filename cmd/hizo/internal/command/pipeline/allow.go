@@ -19,6 +19,11 @@ type allowCmd struct {
 func (c *allowCmd) change(s *cli.Session, cl *client.Client, remove bool) (p *hizov1.Pipeline, err error) {
 	var users, workloads []string
 	for _, who := range c.User {
+		// Other commands name a workload as VAULT/NAME.
+		if kind, name, _ := strings.Cut(who, "/"); kind == c.Pipeline.Vault && kind != "user" && kind != "group" &&
+			name != "" && !strings.Contains(name, "/") {
+			who = "workload/" + who
+		}
 		if workload, ok := strings.CutPrefix(who, "workload/"+c.Pipeline.Vault+"/"); ok {
 			workloads = append(workloads, workload)
 		} else if strings.HasPrefix(who, "workload/") {
