@@ -56,6 +56,7 @@ var kinds = []Kind{
 	{Number: 22, Body: &Delegation{}},
 	{Number: 23, Body: &Share{}},
 	{Number: 24, Body: &ShareRemove{}},
+	{Number: 25, Body: &VaultDelete{}},
 
 	{Number: 30, Body: &UserPut{}},
 	{Number: 31, Body: &PrincipalDisable{}},

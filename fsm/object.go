@@ -127,7 +127,8 @@ var stored = map[string]storedKind{
 
 	"upstream": {object: &Upstream{}, grant: grantOfEditors, readable: true}, // VAULT / NAME
 
-	"usage": {object: &Usage{}, grant: noGrant}, // VAULT
+	"usage":        {object: &Usage{}, grant: noGrant},  // VAULT; absent if nothing is used
+	"deletedvault": {object: &marker{}, grant: noGrant}, // NAME
 
 	"consumer":     {object: &consumer{}, grant: noGrant},               // PRINCIPAL / ID
 	"consumercall": {object: &consumerCall{}, grant: noGrant},           // PRINCIPAL / ID

@@ -183,7 +183,8 @@ func (t *tx) stageUsage() {
 		}
 		u.Used[c.limit] += sign * c.amount
 	}
-	for i := len(t.staged) - 1; i >= 0; i-- { // only the last write of each object counts
+	writes := len(t.staged)
+	for i := writes - 1; i >= 0; i-- { // only the last write of each object counts
 		w := t.staged[i]
 		kind, name, _ := strings.Cut(w.name, "/")
 		chargeOf := charges[kind]
@@ -201,6 +202,12 @@ func (t *tx) stageUsage() {
 		if before != after {
 			add(before, -1)
 			add(after, 1)
+		}
+	}
+	// Delete a Usage that is zero, so that none is left once a deleted vault's last token has expired.
+	for i := writes; i < len(t.staged); i++ {
+		if *t.staged[i].object.(*Usage) == (Usage{}) {
+			t.staged[i].object = nil
 		}
 	}
 }
@@ -225,7 +232,7 @@ func (t *tx) checkQuota() *QuotaExceeded {
 	for _, w := range t.staged[first:] {
 		vault := w.name[len(prefixUsage):]
 		d := find[Delegation](t, ObjDelegation(vault))
-		if d == nil {
+		if d == nil || w.object == nil {
 			continue
 		}
 		before, after := t.acceptedUsage(w.name), w.object.(*Usage)

@@ -26,7 +26,7 @@ func TestEveryStoredKindIsBounded(t *testing.T) {
 		"only nodes, key holders and cluster-wide roles create it": `cluster level voters clock recovered backup
 			member membership jointoken givenup deal checkpoint auditmarks signers user roles holder enrolment access
 			policy policies issuer issuers issuermark idprovider sso ssoaccount ssosubject vault delegation key keygen
-			keyrotation operators sink sinks sinkcursor sinkchange archived retention`,
+			deletedvault keyrotation operators sink sinks sinkcursor sinkchange archived retention`,
 		"it belongs to a user, who is in no vault": "link passkeys",
 		"one object in the cluster":                "claimbindings rotations events",
 		"one for each vault":                       "vaultgrants usage secretuses",
@@ -56,5 +56,35 @@ func TestEveryStoredKindIsBounded(t *testing.T) {
 	}
 	for kind := range unbounded {
 		t.Errorf("%s: what keeps one vault from storing any number of these? See quota.go", kind)
+	}
+}
+
+// IsStoredKind reports whether keys that start with "KIND/" hold objects.
+func IsStoredKind(kind string) bool { return stored[kind].object != nil }
+
+// A new kind of object must not outlive its vault unnoticed.
+func TestEveryStoredKindIsHandledByVaultDelete(t *testing.T) {
+	fates := map[string]string{
+		"it keeps the vault from being deleted": strings.Join(ContentKinds, " "),
+		"it is deleted with, or before, one of ContentKinds": `version data recipients exposure using rotated runner
+			pipelinemark pipelineuser mayrun sealrevocation idaudiences leaseterms origin authors`,
+		"VaultDelete deletes it": `vault key keygen keyrotation delegation vaultgrants secretuses metadata vaultroles
+			rolevault roles holder share sharedwith`,
+		"it is revoked, and expires": `token secretid certificate lease leasemark leasedue leasequeue leasedead leaseof
+			consumer consumercall consumers requester usage expiry`,
+		"it stays, and is harmless because the name is never reused": "deletedvault generation event request policy",
+		"it is in no vault": `cluster level voters clock recovered backup member membership jointoken givenup deal
+			checkpoint auditmarks signers user enrolment access policies link passkeys issuer issuers claimbindings
+			issuermark assertion idprovider sso ssoaccount ssosubject operators rotations events sink sinks sinkcursor
+			sinkchange archived retention`,
+	}
+	rest := maps.Clone(stored)
+	for _, kinds := range fates {
+		for kind := range strings.FieldsSeq(kinds) {
+			delete(rest, kind)
+		}
+	}
+	for kind := range rest {
+		t.Errorf("%s: what happens to it when its vault is deleted? See vault_delete.go", kind)
 	}
 }

@@ -48,6 +48,7 @@ func (s *Store) MayUseReserve(cmd *Command) bool {
 		*PipelineDelete, *PipelineUsersSet, *EncryptedVariableRevocation, *IssuerDelete, *ClaimBindingDelete,
 		*RotationDelete, *RotationPause, *LeaseRoleDelete, *LeaseRevoke, *LeaseRetry, *LeaseForget,
 		*SSODelete, *SSOUnbind, *UpstreamDelete, *IDProviderDelete, *Quarantine, *SealFlag, *ShareRemove,
+		*VaultDelete,
 		// These commands replace nodes with nodes that have larger disks, and correct cluster time.
 		*JoinTokenPut, *MemberJoin, *MemberApprove, *MemberUpdate, *MemberRemove, *MemberVote, *ClockCorrect:
 		return byNode || slices.ContainsFunc(s.Roles(cmd.Principal), func(b RoleBinding) bool {

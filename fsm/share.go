@@ -95,10 +95,15 @@ func (s *Store) SharesBetween(vault, with string) []ShareName {
 
 func (s *Store) indexedShares(with, prefix string) (list []ShareName) {
 	for _, key := range s.suffixes(prefixSharedWith + with + "/" + prefix) {
-		part := strings.SplitN(prefix+key, "/", 3)
-		list = append(list, ShareName{Vault: part[0], With: with, Kind: part[1], Name: part[2]})
+		list = append(list, shareOfIndex(with+"/"+prefix+key))
 	}
 	return list
+}
+
+// shareOfIndex parses the key of an index entry, without prefixSharedWith.
+func shareOfIndex(key string) ShareName {
+	part := strings.SplitN(key, "/", 4)
+	return ShareName{With: part[0], Vault: part[1], Kind: part[2], Name: part[3]}
 }
 
 // sharesSecret reports whether a share covers a secret. It verifies no MAC, so it must not authorize

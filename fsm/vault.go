@@ -46,7 +46,8 @@ func (b *VaultCreate) apply(t *tx) outcome {
 		return reject(CodeInvalid)
 	}
 	name := ObjVault(b.Vault.Name)
-	if t.lookup(name) != nil || t.lookup(ObjKey(b.Key.Purpose)) != nil {
+	if t.lookup(name) != nil || t.lookup(ObjKey(b.Key.Purpose)) != nil ||
+		t.lookup(objDeletedVault(b.Vault.Name)) != nil {
 		return reject(CodeExists)
 	}
 	if t.count(prefixKeyGen) >= MaxKeys {

@@ -90,7 +90,7 @@ func (c Account) PoolError(pool *limit.Pool, size int, full string) *apierror.Er
 var removingActions = []policy.Action{
 	policy.Delete, policy.Destroy, policy.ShareRemove, policy.RoleRevoke, policy.TokenRevoke, policy.BindingDelete,
 	policy.PipelineDelete, policy.PipelineRevokeEncrypted, policy.LeaseRoleDelete, policy.LeaseRevoke,
-	policy.RotationDelete, policy.UpstreamDelete,
+	policy.RotationDelete, policy.UpstreamDelete, policy.VaultDelete,
 }
 
 // auditRecordSize is the typical size of an audit record, in bytes.

@@ -860,6 +860,86 @@ func (x *CreateVaultRequest) GetName() string {
 	return ""
 }
 
+type DeleteVaultRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"` // Required.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DeleteVaultRequest) Reset() {
+	*x = DeleteVaultRequest{}
+	mi := &file_hizov1_hizo_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DeleteVaultRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DeleteVaultRequest) ProtoMessage() {}
+
+func (x *DeleteVaultRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_hizov1_hizo_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DeleteVaultRequest.ProtoReflect.Descriptor instead.
+func (*DeleteVaultRequest) Descriptor() ([]byte, []int) {
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{13}
+}
+
+func (x *DeleteVaultRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+type DeleteVaultResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DeleteVaultResponse) Reset() {
+	*x = DeleteVaultResponse{}
+	mi := &file_hizov1_hizo_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DeleteVaultResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DeleteVaultResponse) ProtoMessage() {}
+
+func (x *DeleteVaultResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_hizov1_hizo_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DeleteVaultResponse.ProtoReflect.Descriptor instead.
+func (*DeleteVaultResponse) Descriptor() ([]byte, []int) {
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{14}
+}
+
 type Vault struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -874,7 +954,7 @@ type Vault struct {
 
 func (x *Vault) Reset() {
 	*x = Vault{}
-	mi := &file_hizov1_hizo_proto_msgTypes[13]
+	mi := &file_hizov1_hizo_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -886,7 +966,7 @@ func (x *Vault) String() string {
 func (*Vault) ProtoMessage() {}
 
 func (x *Vault) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[13]
+	mi := &file_hizov1_hizo_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -899,7 +979,7 @@ func (x *Vault) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Vault.ProtoReflect.Descriptor instead.
 func (*Vault) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{13}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Vault) GetName() string {
@@ -955,7 +1035,7 @@ type QuotaUsage struct {
 
 func (x *QuotaUsage) Reset() {
 	*x = QuotaUsage{}
-	mi := &file_hizov1_hizo_proto_msgTypes[14]
+	mi := &file_hizov1_hizo_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -967,7 +1047,7 @@ func (x *QuotaUsage) String() string {
 func (*QuotaUsage) ProtoMessage() {}
 
 func (x *QuotaUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[14]
+	mi := &file_hizov1_hizo_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -980,7 +1060,7 @@ func (x *QuotaUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuotaUsage.ProtoReflect.Descriptor instead.
 func (*QuotaUsage) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{14}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *QuotaUsage) GetLimit() string {
@@ -1018,7 +1098,7 @@ type DelegateRequest struct {
 
 func (x *DelegateRequest) Reset() {
 	*x = DelegateRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[15]
+	mi := &file_hizov1_hizo_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1030,7 +1110,7 @@ func (x *DelegateRequest) String() string {
 func (*DelegateRequest) ProtoMessage() {}
 
 func (x *DelegateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[15]
+	mi := &file_hizov1_hizo_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1043,7 +1123,7 @@ func (x *DelegateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DelegateRequest.ProtoReflect.Descriptor instead.
 func (*DelegateRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{15}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *DelegateRequest) GetName() string {
@@ -1084,7 +1164,7 @@ type DelegateResponse struct {
 
 func (x *DelegateResponse) Reset() {
 	*x = DelegateResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[16]
+	mi := &file_hizov1_hizo_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1096,7 +1176,7 @@ func (x *DelegateResponse) String() string {
 func (*DelegateResponse) ProtoMessage() {}
 
 func (x *DelegateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[16]
+	mi := &file_hizov1_hizo_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1109,7 +1189,7 @@ func (x *DelegateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DelegateResponse.ProtoReflect.Descriptor instead.
 func (*DelegateResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{16}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *DelegateResponse) GetVault() *Vault {
@@ -1138,7 +1218,7 @@ type ShareRequest struct {
 
 func (x *ShareRequest) Reset() {
 	*x = ShareRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[17]
+	mi := &file_hizov1_hizo_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1150,7 +1230,7 @@ func (x *ShareRequest) String() string {
 func (*ShareRequest) ProtoMessage() {}
 
 func (x *ShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[17]
+	mi := &file_hizov1_hizo_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1163,7 +1243,7 @@ func (x *ShareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShareRequest.ProtoReflect.Descriptor instead.
 func (*ShareRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{17}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *ShareRequest) GetResource() string {
@@ -1192,7 +1272,7 @@ type Share struct {
 
 func (x *Share) Reset() {
 	*x = Share{}
-	mi := &file_hizov1_hizo_proto_msgTypes[18]
+	mi := &file_hizov1_hizo_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1204,7 +1284,7 @@ func (x *Share) String() string {
 func (*Share) ProtoMessage() {}
 
 func (x *Share) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[18]
+	mi := &file_hizov1_hizo_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1217,7 +1297,7 @@ func (x *Share) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Share.ProtoReflect.Descriptor instead.
 func (*Share) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{18}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Share) GetResource() string {
@@ -1256,7 +1336,7 @@ type RemoveShareResponse struct {
 
 func (x *RemoveShareResponse) Reset() {
 	*x = RemoveShareResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[19]
+	mi := &file_hizov1_hizo_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1268,7 +1348,7 @@ func (x *RemoveShareResponse) String() string {
 func (*RemoveShareResponse) ProtoMessage() {}
 
 func (x *RemoveShareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[19]
+	mi := &file_hizov1_hizo_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1281,7 +1361,7 @@ func (x *RemoveShareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveShareResponse.ProtoReflect.Descriptor instead.
 func (*RemoveShareResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{19}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{21}
 }
 
 type ListSharesRequest struct {
@@ -1295,7 +1375,7 @@ type ListSharesRequest struct {
 
 func (x *ListSharesRequest) Reset() {
 	*x = ListSharesRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[20]
+	mi := &file_hizov1_hizo_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1307,7 +1387,7 @@ func (x *ListSharesRequest) String() string {
 func (*ListSharesRequest) ProtoMessage() {}
 
 func (x *ListSharesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[20]
+	mi := &file_hizov1_hizo_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1320,7 +1400,7 @@ func (x *ListSharesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSharesRequest.ProtoReflect.Descriptor instead.
 func (*ListSharesRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{20}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *ListSharesRequest) GetAfter() string {
@@ -1347,7 +1427,7 @@ type ListSharesResponse struct {
 
 func (x *ListSharesResponse) Reset() {
 	*x = ListSharesResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[21]
+	mi := &file_hizov1_hizo_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1359,7 +1439,7 @@ func (x *ListSharesResponse) String() string {
 func (*ListSharesResponse) ProtoMessage() {}
 
 func (x *ListSharesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[21]
+	mi := &file_hizov1_hizo_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1372,7 +1452,7 @@ func (x *ListSharesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSharesResponse.ProtoReflect.Descriptor instead.
 func (*ListSharesResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{21}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *ListSharesResponse) GetShares() []*Share {
@@ -1399,7 +1479,7 @@ type ListVaultsRequest struct {
 
 func (x *ListVaultsRequest) Reset() {
 	*x = ListVaultsRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[22]
+	mi := &file_hizov1_hizo_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1411,7 +1491,7 @@ func (x *ListVaultsRequest) String() string {
 func (*ListVaultsRequest) ProtoMessage() {}
 
 func (x *ListVaultsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[22]
+	mi := &file_hizov1_hizo_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1424,7 +1504,7 @@ func (x *ListVaultsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListVaultsRequest.ProtoReflect.Descriptor instead.
 func (*ListVaultsRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{22}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *ListVaultsRequest) GetAfter() string {
@@ -1444,7 +1524,7 @@ type ListVaultsResponse struct {
 
 func (x *ListVaultsResponse) Reset() {
 	*x = ListVaultsResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[23]
+	mi := &file_hizov1_hizo_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1456,7 +1536,7 @@ func (x *ListVaultsResponse) String() string {
 func (*ListVaultsResponse) ProtoMessage() {}
 
 func (x *ListVaultsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[23]
+	mi := &file_hizov1_hizo_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1469,7 +1549,7 @@ func (x *ListVaultsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListVaultsResponse.ProtoReflect.Descriptor instead.
 func (*ListVaultsResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{23}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *ListVaultsResponse) GetVaults() []*Vault {
@@ -1514,7 +1594,7 @@ type PutRequest struct {
 
 func (x *PutRequest) Reset() {
 	*x = PutRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[24]
+	mi := &file_hizov1_hizo_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1526,7 +1606,7 @@ func (x *PutRequest) String() string {
 func (*PutRequest) ProtoMessage() {}
 
 func (x *PutRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[24]
+	mi := &file_hizov1_hizo_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1539,7 +1619,7 @@ func (x *PutRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutRequest.ProtoReflect.Descriptor instead.
 func (*PutRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{24}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *PutRequest) GetVault() string {
@@ -1625,7 +1705,7 @@ type UpdateRequest struct {
 
 func (x *UpdateRequest) Reset() {
 	*x = UpdateRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[25]
+	mi := &file_hizov1_hizo_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1637,7 +1717,7 @@ func (x *UpdateRequest) String() string {
 func (*UpdateRequest) ProtoMessage() {}
 
 func (x *UpdateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[25]
+	mi := &file_hizov1_hizo_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1650,7 +1730,7 @@ func (x *UpdateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateRequest.ProtoReflect.Descriptor instead.
 func (*UpdateRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{25}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *UpdateRequest) GetVault() string {
@@ -1736,7 +1816,7 @@ type FieldsRequest struct {
 
 func (x *FieldsRequest) Reset() {
 	*x = FieldsRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[26]
+	mi := &file_hizov1_hizo_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1748,7 +1828,7 @@ func (x *FieldsRequest) String() string {
 func (*FieldsRequest) ProtoMessage() {}
 
 func (x *FieldsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[26]
+	mi := &file_hizov1_hizo_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1761,7 +1841,7 @@ func (x *FieldsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FieldsRequest.ProtoReflect.Descriptor instead.
 func (*FieldsRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{26}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *FieldsRequest) GetRefs() []*FieldsRequest_Ref {
@@ -1788,7 +1868,7 @@ type FieldsResponse struct {
 
 func (x *FieldsResponse) Reset() {
 	*x = FieldsResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[27]
+	mi := &file_hizov1_hizo_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1800,7 +1880,7 @@ func (x *FieldsResponse) String() string {
 func (*FieldsResponse) ProtoMessage() {}
 
 func (x *FieldsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[27]
+	mi := &file_hizov1_hizo_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1813,7 +1893,7 @@ func (x *FieldsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FieldsResponse.ProtoReflect.Descriptor instead.
 func (*FieldsResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{27}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *FieldsResponse) GetVersions() []uint32 {
@@ -1840,7 +1920,7 @@ type PutResponse struct {
 
 func (x *PutResponse) Reset() {
 	*x = PutResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[28]
+	mi := &file_hizov1_hizo_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1852,7 +1932,7 @@ func (x *PutResponse) String() string {
 func (*PutResponse) ProtoMessage() {}
 
 func (x *PutResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[28]
+	mi := &file_hizov1_hizo_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1865,7 +1945,7 @@ func (x *PutResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutResponse.ProtoReflect.Descriptor instead.
 func (*PutResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{28}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *PutResponse) GetVersion() uint32 {
@@ -1896,7 +1976,7 @@ type RevealRequest struct {
 
 func (x *RevealRequest) Reset() {
 	*x = RevealRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[29]
+	mi := &file_hizov1_hizo_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1908,7 +1988,7 @@ func (x *RevealRequest) String() string {
 func (*RevealRequest) ProtoMessage() {}
 
 func (x *RevealRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[29]
+	mi := &file_hizov1_hizo_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1921,7 +2001,7 @@ func (x *RevealRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevealRequest.ProtoReflect.Descriptor instead.
 func (*RevealRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{29}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *RevealRequest) GetVault() string {
@@ -1982,7 +2062,7 @@ type RevealResponse struct {
 
 func (x *RevealResponse) Reset() {
 	*x = RevealResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[30]
+	mi := &file_hizov1_hizo_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1994,7 +2074,7 @@ func (x *RevealResponse) String() string {
 func (*RevealResponse) ProtoMessage() {}
 
 func (x *RevealResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[30]
+	mi := &file_hizov1_hizo_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2007,7 +2087,7 @@ func (x *RevealResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevealResponse.ProtoReflect.Descriptor instead.
 func (*RevealResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{30}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *RevealResponse) GetVersion() uint32 {
@@ -2084,7 +2164,7 @@ type InjectRequest struct {
 
 func (x *InjectRequest) Reset() {
 	*x = InjectRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[31]
+	mi := &file_hizov1_hizo_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2096,7 +2176,7 @@ func (x *InjectRequest) String() string {
 func (*InjectRequest) ProtoMessage() {}
 
 func (x *InjectRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[31]
+	mi := &file_hizov1_hizo_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2109,7 +2189,7 @@ func (x *InjectRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InjectRequest.ProtoReflect.Descriptor instead.
 func (*InjectRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{31}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *InjectRequest) GetRefs() []*InjectRequest_Ref {
@@ -2193,7 +2273,7 @@ type InjectResponse struct {
 
 func (x *InjectResponse) Reset() {
 	*x = InjectResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[32]
+	mi := &file_hizov1_hizo_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2205,7 +2285,7 @@ func (x *InjectResponse) String() string {
 func (*InjectResponse) ProtoMessage() {}
 
 func (x *InjectResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[32]
+	mi := &file_hizov1_hizo_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2218,7 +2298,7 @@ func (x *InjectResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InjectResponse.ProtoReflect.Descriptor instead.
 func (*InjectResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{32}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *InjectResponse) GetValues() []*InjectResponse_Value {
@@ -2320,7 +2400,7 @@ type StartRequest struct {
 
 func (x *StartRequest) Reset() {
 	*x = StartRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[33]
+	mi := &file_hizov1_hizo_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2332,7 +2412,7 @@ func (x *StartRequest) String() string {
 func (*StartRequest) ProtoMessage() {}
 
 func (x *StartRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[33]
+	mi := &file_hizov1_hizo_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2345,7 +2425,7 @@ func (x *StartRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartRequest.ProtoReflect.Descriptor instead.
 func (*StartRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{33}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *StartRequest) GetLogin() isStartRequest_Login {
@@ -2450,7 +2530,7 @@ type StartResponse struct {
 
 func (x *StartResponse) Reset() {
 	*x = StartResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[34]
+	mi := &file_hizov1_hizo_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2462,7 +2542,7 @@ func (x *StartResponse) String() string {
 func (*StartResponse) ProtoMessage() {}
 
 func (x *StartResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[34]
+	mi := &file_hizov1_hizo_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2475,7 +2555,7 @@ func (x *StartResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartResponse.ProtoReflect.Descriptor instead.
 func (*StartResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{34}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *StartResponse) GetInject() *InjectResponse {
@@ -2502,7 +2582,7 @@ type ListInjectableRequest struct {
 
 func (x *ListInjectableRequest) Reset() {
 	*x = ListInjectableRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[35]
+	mi := &file_hizov1_hizo_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2514,7 +2594,7 @@ func (x *ListInjectableRequest) String() string {
 func (*ListInjectableRequest) ProtoMessage() {}
 
 func (x *ListInjectableRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[35]
+	mi := &file_hizov1_hizo_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2527,7 +2607,7 @@ func (x *ListInjectableRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListInjectableRequest.ProtoReflect.Descriptor instead.
 func (*ListInjectableRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{35}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *ListInjectableRequest) GetAfter() string {
@@ -2554,7 +2634,7 @@ type ListInjectableResponse struct {
 
 func (x *ListInjectableResponse) Reset() {
 	*x = ListInjectableResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[36]
+	mi := &file_hizov1_hizo_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2566,7 +2646,7 @@ func (x *ListInjectableResponse) String() string {
 func (*ListInjectableResponse) ProtoMessage() {}
 
 func (x *ListInjectableResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[36]
+	mi := &file_hizov1_hizo_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2579,7 +2659,7 @@ func (x *ListInjectableResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListInjectableResponse.ProtoReflect.Descriptor instead.
 func (*ListInjectableResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{36}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *ListInjectableResponse) GetSecrets() []*ListInjectableResponse_Secret {
@@ -2609,7 +2689,7 @@ type ListSecretsRequest struct {
 
 func (x *ListSecretsRequest) Reset() {
 	*x = ListSecretsRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[37]
+	mi := &file_hizov1_hizo_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2621,7 +2701,7 @@ func (x *ListSecretsRequest) String() string {
 func (*ListSecretsRequest) ProtoMessage() {}
 
 func (x *ListSecretsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[37]
+	mi := &file_hizov1_hizo_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2634,7 +2714,7 @@ func (x *ListSecretsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSecretsRequest.ProtoReflect.Descriptor instead.
 func (*ListSecretsRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{37}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *ListSecretsRequest) GetVault() string {
@@ -2682,7 +2762,7 @@ type ListSecretsResponse struct {
 
 func (x *ListSecretsResponse) Reset() {
 	*x = ListSecretsResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[38]
+	mi := &file_hizov1_hizo_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2694,7 +2774,7 @@ func (x *ListSecretsResponse) String() string {
 func (*ListSecretsResponse) ProtoMessage() {}
 
 func (x *ListSecretsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[38]
+	mi := &file_hizov1_hizo_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2707,7 +2787,7 @@ func (x *ListSecretsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSecretsResponse.ProtoReflect.Descriptor instead.
 func (*ListSecretsResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{38}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *ListSecretsResponse) GetItems() []*ListSecretsResponse_Item {
@@ -2735,7 +2815,7 @@ type VersionsRequest struct {
 
 func (x *VersionsRequest) Reset() {
 	*x = VersionsRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[39]
+	mi := &file_hizov1_hizo_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2747,7 +2827,7 @@ func (x *VersionsRequest) String() string {
 func (*VersionsRequest) ProtoMessage() {}
 
 func (x *VersionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[39]
+	mi := &file_hizov1_hizo_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2760,7 +2840,7 @@ func (x *VersionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VersionsRequest.ProtoReflect.Descriptor instead.
 func (*VersionsRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{39}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *VersionsRequest) GetVault() string {
@@ -2795,7 +2875,7 @@ type VersionsResponse struct {
 
 func (x *VersionsResponse) Reset() {
 	*x = VersionsResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[40]
+	mi := &file_hizov1_hizo_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2807,7 +2887,7 @@ func (x *VersionsResponse) String() string {
 func (*VersionsResponse) ProtoMessage() {}
 
 func (x *VersionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[40]
+	mi := &file_hizov1_hizo_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2820,7 +2900,7 @@ func (x *VersionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VersionsResponse.ProtoReflect.Descriptor instead.
 func (*VersionsResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{40}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *VersionsResponse) GetItems() []*VersionsResponse_Item {
@@ -2858,7 +2938,7 @@ type ChangeVersionsRequest struct {
 
 func (x *ChangeVersionsRequest) Reset() {
 	*x = ChangeVersionsRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[41]
+	mi := &file_hizov1_hizo_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2870,7 +2950,7 @@ func (x *ChangeVersionsRequest) String() string {
 func (*ChangeVersionsRequest) ProtoMessage() {}
 
 func (x *ChangeVersionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[41]
+	mi := &file_hizov1_hizo_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2883,7 +2963,7 @@ func (x *ChangeVersionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeVersionsRequest.ProtoReflect.Descriptor instead.
 func (*ChangeVersionsRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{41}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *ChangeVersionsRequest) GetVault() string {
@@ -2924,7 +3004,7 @@ type PurgeRequest struct {
 
 func (x *PurgeRequest) Reset() {
 	*x = PurgeRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[42]
+	mi := &file_hizov1_hizo_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2936,7 +3016,7 @@ func (x *PurgeRequest) String() string {
 func (*PurgeRequest) ProtoMessage() {}
 
 func (x *PurgeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[42]
+	mi := &file_hizov1_hizo_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2949,7 +3029,7 @@ func (x *PurgeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PurgeRequest.ProtoReflect.Descriptor instead.
 func (*PurgeRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{42}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *PurgeRequest) GetVault() string {
@@ -2974,7 +3054,7 @@ type PurgeResponse struct {
 
 func (x *PurgeResponse) Reset() {
 	*x = PurgeResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[43]
+	mi := &file_hizov1_hizo_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2986,7 +3066,7 @@ func (x *PurgeResponse) String() string {
 func (*PurgeResponse) ProtoMessage() {}
 
 func (x *PurgeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[43]
+	mi := &file_hizov1_hizo_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2999,7 +3079,7 @@ func (x *PurgeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PurgeResponse.ProtoReflect.Descriptor instead.
 func (*PurgeResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{43}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{45}
 }
 
 // SecretMetadata is stored unencrypted, like the name of its secret.
@@ -3014,7 +3094,7 @@ type SecretMetadata struct {
 
 func (x *SecretMetadata) Reset() {
 	*x = SecretMetadata{}
-	mi := &file_hizov1_hizo_proto_msgTypes[44]
+	mi := &file_hizov1_hizo_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3026,7 +3106,7 @@ func (x *SecretMetadata) String() string {
 func (*SecretMetadata) ProtoMessage() {}
 
 func (x *SecretMetadata) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[44]
+	mi := &file_hizov1_hizo_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3039,7 +3119,7 @@ func (x *SecretMetadata) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SecretMetadata.ProtoReflect.Descriptor instead.
 func (*SecretMetadata) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{44}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *SecretMetadata) GetCustom() map[string]string {
@@ -3078,7 +3158,7 @@ type PutMetadataRequest struct {
 
 func (x *PutMetadataRequest) Reset() {
 	*x = PutMetadataRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[45]
+	mi := &file_hizov1_hizo_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3090,7 +3170,7 @@ func (x *PutMetadataRequest) String() string {
 func (*PutMetadataRequest) ProtoMessage() {}
 
 func (x *PutMetadataRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[45]
+	mi := &file_hizov1_hizo_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3103,7 +3183,7 @@ func (x *PutMetadataRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutMetadataRequest.ProtoReflect.Descriptor instead.
 func (*PutMetadataRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{45}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *PutMetadataRequest) GetVault() string {
@@ -3163,7 +3243,7 @@ type PutMetadataResponse struct {
 
 func (x *PutMetadataResponse) Reset() {
 	*x = PutMetadataResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[46]
+	mi := &file_hizov1_hizo_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3175,7 +3255,7 @@ func (x *PutMetadataResponse) String() string {
 func (*PutMetadataResponse) ProtoMessage() {}
 
 func (x *PutMetadataResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[46]
+	mi := &file_hizov1_hizo_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3188,7 +3268,7 @@ func (x *PutMetadataResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutMetadataResponse.ProtoReflect.Descriptor instead.
 func (*PutMetadataResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{46}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{48}
 }
 
 type ChangeVersionsResponse struct {
@@ -3200,7 +3280,7 @@ type ChangeVersionsResponse struct {
 
 func (x *ChangeVersionsResponse) Reset() {
 	*x = ChangeVersionsResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[47]
+	mi := &file_hizov1_hizo_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3212,7 +3292,7 @@ func (x *ChangeVersionsResponse) String() string {
 func (*ChangeVersionsResponse) ProtoMessage() {}
 
 func (x *ChangeVersionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[47]
+	mi := &file_hizov1_hizo_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3225,7 +3305,7 @@ func (x *ChangeVersionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeVersionsResponse.ProtoReflect.Descriptor instead.
 func (*ChangeVersionsResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{47}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *ChangeVersionsResponse) GetVersions() []uint32 {
@@ -3244,7 +3324,7 @@ type GetIdentityRequest struct {
 
 func (x *GetIdentityRequest) Reset() {
 	*x = GetIdentityRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[48]
+	mi := &file_hizov1_hizo_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3256,7 +3336,7 @@ func (x *GetIdentityRequest) String() string {
 func (*GetIdentityRequest) ProtoMessage() {}
 
 func (x *GetIdentityRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[48]
+	mi := &file_hizov1_hizo_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3269,7 +3349,7 @@ func (x *GetIdentityRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetIdentityRequest.ProtoReflect.Descriptor instead.
 func (*GetIdentityRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{48}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *GetIdentityRequest) GetPrincipal() string {
@@ -3294,7 +3374,7 @@ type GetIdentityResponse struct {
 
 func (x *GetIdentityResponse) Reset() {
 	*x = GetIdentityResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[49]
+	mi := &file_hizov1_hizo_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3306,7 +3386,7 @@ func (x *GetIdentityResponse) String() string {
 func (*GetIdentityResponse) ProtoMessage() {}
 
 func (x *GetIdentityResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[49]
+	mi := &file_hizov1_hizo_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3319,7 +3399,7 @@ func (x *GetIdentityResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetIdentityResponse.ProtoReflect.Descriptor instead.
 func (*GetIdentityResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{49}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *GetIdentityResponse) GetIdentity() *Identity {
@@ -3383,7 +3463,7 @@ type StopIdentityRequest struct {
 
 func (x *StopIdentityRequest) Reset() {
 	*x = StopIdentityRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[50]
+	mi := &file_hizov1_hizo_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3395,7 +3475,7 @@ func (x *StopIdentityRequest) String() string {
 func (*StopIdentityRequest) ProtoMessage() {}
 
 func (x *StopIdentityRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[50]
+	mi := &file_hizov1_hizo_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3408,7 +3488,7 @@ func (x *StopIdentityRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StopIdentityRequest.ProtoReflect.Descriptor instead.
 func (*StopIdentityRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{50}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *StopIdentityRequest) GetPrincipal() string {
@@ -3443,7 +3523,7 @@ type ListGrantsRequest struct {
 
 func (x *ListGrantsRequest) Reset() {
 	*x = ListGrantsRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[51]
+	mi := &file_hizov1_hizo_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3455,7 +3535,7 @@ func (x *ListGrantsRequest) String() string {
 func (*ListGrantsRequest) ProtoMessage() {}
 
 func (x *ListGrantsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[51]
+	mi := &file_hizov1_hizo_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3468,7 +3548,7 @@ func (x *ListGrantsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListGrantsRequest.ProtoReflect.Descriptor instead.
 func (*ListGrantsRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{51}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *ListGrantsRequest) GetPrincipal() string {
@@ -3500,7 +3580,7 @@ type Grant struct {
 
 func (x *Grant) Reset() {
 	*x = Grant{}
-	mi := &file_hizov1_hizo_proto_msgTypes[52]
+	mi := &file_hizov1_hizo_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3512,7 +3592,7 @@ func (x *Grant) String() string {
 func (*Grant) ProtoMessage() {}
 
 func (x *Grant) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[52]
+	mi := &file_hizov1_hizo_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3525,7 +3605,7 @@ func (x *Grant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Grant.ProtoReflect.Descriptor instead.
 func (*Grant) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{52}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *Grant) GetName() string {
@@ -3580,7 +3660,7 @@ type ListGrantsResponse struct {
 
 func (x *ListGrantsResponse) Reset() {
 	*x = ListGrantsResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[53]
+	mi := &file_hizov1_hizo_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3592,7 +3672,7 @@ func (x *ListGrantsResponse) String() string {
 func (*ListGrantsResponse) ProtoMessage() {}
 
 func (x *ListGrantsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[53]
+	mi := &file_hizov1_hizo_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3605,7 +3685,7 @@ func (x *ListGrantsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListGrantsResponse.ProtoReflect.Descriptor instead.
 func (*ListGrantsResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{53}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *ListGrantsResponse) GetGrants() []*Grant {
@@ -3632,7 +3712,7 @@ type RevokeGrantRequest struct {
 
 func (x *RevokeGrantRequest) Reset() {
 	*x = RevokeGrantRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[54]
+	mi := &file_hizov1_hizo_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3644,7 +3724,7 @@ func (x *RevokeGrantRequest) String() string {
 func (*RevokeGrantRequest) ProtoMessage() {}
 
 func (x *RevokeGrantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[54]
+	mi := &file_hizov1_hizo_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3657,7 +3737,7 @@ func (x *RevokeGrantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeGrantRequest.ProtoReflect.Descriptor instead.
 func (*RevokeGrantRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{54}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *RevokeGrantRequest) GetUser() string {
@@ -3682,7 +3762,7 @@ type RevokeGrantResponse struct {
 
 func (x *RevokeGrantResponse) Reset() {
 	*x = RevokeGrantResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[55]
+	mi := &file_hizov1_hizo_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3694,7 +3774,7 @@ func (x *RevokeGrantResponse) String() string {
 func (*RevokeGrantResponse) ProtoMessage() {}
 
 func (x *RevokeGrantResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[55]
+	mi := &file_hizov1_hizo_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3707,7 +3787,7 @@ func (x *RevokeGrantResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeGrantResponse.ProtoReflect.Descriptor instead.
 func (*RevokeGrantResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{55}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{57}
 }
 
 type CreateUserRequest struct {
@@ -3721,7 +3801,7 @@ type CreateUserRequest struct {
 
 func (x *CreateUserRequest) Reset() {
 	*x = CreateUserRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[56]
+	mi := &file_hizov1_hizo_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3733,7 +3813,7 @@ func (x *CreateUserRequest) String() string {
 func (*CreateUserRequest) ProtoMessage() {}
 
 func (x *CreateUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[56]
+	mi := &file_hizov1_hizo_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3746,7 +3826,7 @@ func (x *CreateUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateUserRequest.ProtoReflect.Descriptor instead.
 func (*CreateUserRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{56}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *CreateUserRequest) GetName() string {
@@ -3783,7 +3863,7 @@ type SetPasswordRequest struct {
 
 func (x *SetPasswordRequest) Reset() {
 	*x = SetPasswordRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[57]
+	mi := &file_hizov1_hizo_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3795,7 +3875,7 @@ func (x *SetPasswordRequest) String() string {
 func (*SetPasswordRequest) ProtoMessage() {}
 
 func (x *SetPasswordRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[57]
+	mi := &file_hizov1_hizo_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3808,7 +3888,7 @@ func (x *SetPasswordRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPasswordRequest.ProtoReflect.Descriptor instead.
 func (*SetPasswordRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{57}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *SetPasswordRequest) GetName() string {
@@ -3859,7 +3939,7 @@ type Identity struct {
 
 func (x *Identity) Reset() {
 	*x = Identity{}
-	mi := &file_hizov1_hizo_proto_msgTypes[58]
+	mi := &file_hizov1_hizo_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3871,7 +3951,7 @@ func (x *Identity) String() string {
 func (*Identity) ProtoMessage() {}
 
 func (x *Identity) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[58]
+	mi := &file_hizov1_hizo_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3884,7 +3964,7 @@ func (x *Identity) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Identity.ProtoReflect.Descriptor instead.
 func (*Identity) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{58}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *Identity) GetPrincipal() string {
@@ -3933,7 +4013,7 @@ type ListIdentitiesRequest struct {
 
 func (x *ListIdentitiesRequest) Reset() {
 	*x = ListIdentitiesRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[59]
+	mi := &file_hizov1_hizo_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3945,7 +4025,7 @@ func (x *ListIdentitiesRequest) String() string {
 func (*ListIdentitiesRequest) ProtoMessage() {}
 
 func (x *ListIdentitiesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[59]
+	mi := &file_hizov1_hizo_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3958,7 +4038,7 @@ func (x *ListIdentitiesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListIdentitiesRequest.ProtoReflect.Descriptor instead.
 func (*ListIdentitiesRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{59}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *ListIdentitiesRequest) GetAfter() string {
@@ -3985,7 +4065,7 @@ type ListIdentitiesResponse struct {
 
 func (x *ListIdentitiesResponse) Reset() {
 	*x = ListIdentitiesResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[60]
+	mi := &file_hizov1_hizo_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3997,7 +4077,7 @@ func (x *ListIdentitiesResponse) String() string {
 func (*ListIdentitiesResponse) ProtoMessage() {}
 
 func (x *ListIdentitiesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[60]
+	mi := &file_hizov1_hizo_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4010,7 +4090,7 @@ func (x *ListIdentitiesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListIdentitiesResponse.ProtoReflect.Descriptor instead.
 func (*ListIdentitiesResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{60}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *ListIdentitiesResponse) GetIdentities() []*Identity {
@@ -4037,7 +4117,7 @@ type DisableRequest struct {
 
 func (x *DisableRequest) Reset() {
 	*x = DisableRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[61]
+	mi := &file_hizov1_hizo_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4049,7 +4129,7 @@ func (x *DisableRequest) String() string {
 func (*DisableRequest) ProtoMessage() {}
 
 func (x *DisableRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[61]
+	mi := &file_hizov1_hizo_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4062,7 +4142,7 @@ func (x *DisableRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DisableRequest.ProtoReflect.Descriptor instead.
 func (*DisableRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{61}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *DisableRequest) GetName() string {
@@ -4091,7 +4171,7 @@ type RoleRequest struct {
 
 func (x *RoleRequest) Reset() {
 	*x = RoleRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[62]
+	mi := &file_hizov1_hizo_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4103,7 +4183,7 @@ func (x *RoleRequest) String() string {
 func (*RoleRequest) ProtoMessage() {}
 
 func (x *RoleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[62]
+	mi := &file_hizov1_hizo_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4116,7 +4196,7 @@ func (x *RoleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RoleRequest.ProtoReflect.Descriptor instead.
 func (*RoleRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{62}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *RoleRequest) GetRole() string {
@@ -4162,7 +4242,7 @@ type RoleBinding struct {
 
 func (x *RoleBinding) Reset() {
 	*x = RoleBinding{}
-	mi := &file_hizov1_hizo_proto_msgTypes[63]
+	mi := &file_hizov1_hizo_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4174,7 +4254,7 @@ func (x *RoleBinding) String() string {
 func (*RoleBinding) ProtoMessage() {}
 
 func (x *RoleBinding) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[63]
+	mi := &file_hizov1_hizo_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4187,7 +4267,7 @@ func (x *RoleBinding) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RoleBinding.ProtoReflect.Descriptor instead.
 func (*RoleBinding) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{63}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *RoleBinding) GetRole() string {
@@ -4247,7 +4327,7 @@ type RoleResponse struct {
 
 func (x *RoleResponse) Reset() {
 	*x = RoleResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[64]
+	mi := &file_hizov1_hizo_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4259,7 +4339,7 @@ func (x *RoleResponse) String() string {
 func (*RoleResponse) ProtoMessage() {}
 
 func (x *RoleResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[64]
+	mi := &file_hizov1_hizo_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4272,7 +4352,7 @@ func (x *RoleResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RoleResponse.ProtoReflect.Descriptor instead.
 func (*RoleResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{64}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *RoleResponse) GetRoles() []string {
@@ -4307,7 +4387,7 @@ type ListRolesRequest struct {
 
 func (x *ListRolesRequest) Reset() {
 	*x = ListRolesRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[65]
+	mi := &file_hizov1_hizo_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4319,7 +4399,7 @@ func (x *ListRolesRequest) String() string {
 func (*ListRolesRequest) ProtoMessage() {}
 
 func (x *ListRolesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[65]
+	mi := &file_hizov1_hizo_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4332,7 +4412,7 @@ func (x *ListRolesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRolesRequest.ProtoReflect.Descriptor instead.
 func (*ListRolesRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{65}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *ListRolesRequest) GetAfter() string {
@@ -4359,7 +4439,7 @@ type ListRolesResponse struct {
 
 func (x *ListRolesResponse) Reset() {
 	*x = ListRolesResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[66]
+	mi := &file_hizov1_hizo_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4371,7 +4451,7 @@ func (x *ListRolesResponse) String() string {
 func (*ListRolesResponse) ProtoMessage() {}
 
 func (x *ListRolesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[66]
+	mi := &file_hizov1_hizo_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4384,7 +4464,7 @@ func (x *ListRolesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRolesResponse.ProtoReflect.Descriptor instead.
 func (*ListRolesResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{66}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *ListRolesResponse) GetBindings() []*RoleBinding {
@@ -4410,7 +4490,7 @@ type CreateWorkloadRequest struct {
 
 func (x *CreateWorkloadRequest) Reset() {
 	*x = CreateWorkloadRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[67]
+	mi := &file_hizov1_hizo_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4422,7 +4502,7 @@ func (x *CreateWorkloadRequest) String() string {
 func (*CreateWorkloadRequest) ProtoMessage() {}
 
 func (x *CreateWorkloadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[67]
+	mi := &file_hizov1_hizo_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4435,7 +4515,7 @@ func (x *CreateWorkloadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateWorkloadRequest.ProtoReflect.Descriptor instead.
 func (*CreateWorkloadRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{67}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *CreateWorkloadRequest) GetName() string {
@@ -4456,7 +4536,7 @@ type CreateSecretIDRequest struct {
 
 func (x *CreateSecretIDRequest) Reset() {
 	*x = CreateSecretIDRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[68]
+	mi := &file_hizov1_hizo_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4468,7 +4548,7 @@ func (x *CreateSecretIDRequest) String() string {
 func (*CreateSecretIDRequest) ProtoMessage() {}
 
 func (x *CreateSecretIDRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[68]
+	mi := &file_hizov1_hizo_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4481,7 +4561,7 @@ func (x *CreateSecretIDRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateSecretIDRequest.ProtoReflect.Descriptor instead.
 func (*CreateSecretIDRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{68}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *CreateSecretIDRequest) GetWorkload() string {
@@ -4515,7 +4595,7 @@ type CreateSecretIDResponse struct {
 
 func (x *CreateSecretIDResponse) Reset() {
 	*x = CreateSecretIDResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[69]
+	mi := &file_hizov1_hizo_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4527,7 +4607,7 @@ func (x *CreateSecretIDResponse) String() string {
 func (*CreateSecretIDResponse) ProtoMessage() {}
 
 func (x *CreateSecretIDResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[69]
+	mi := &file_hizov1_hizo_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4540,7 +4620,7 @@ func (x *CreateSecretIDResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateSecretIDResponse.ProtoReflect.Descriptor instead.
 func (*CreateSecretIDResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{69}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *CreateSecretIDResponse) GetSecretId() string {
@@ -4568,7 +4648,7 @@ type IssueCertificateRequest struct {
 
 func (x *IssueCertificateRequest) Reset() {
 	*x = IssueCertificateRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[70]
+	mi := &file_hizov1_hizo_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4580,7 +4660,7 @@ func (x *IssueCertificateRequest) String() string {
 func (*IssueCertificateRequest) ProtoMessage() {}
 
 func (x *IssueCertificateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[70]
+	mi := &file_hizov1_hizo_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4593,7 +4673,7 @@ func (x *IssueCertificateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IssueCertificateRequest.ProtoReflect.Descriptor instead.
 func (*IssueCertificateRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{70}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *IssueCertificateRequest) GetPrincipal() string {
@@ -4627,7 +4707,7 @@ type IssueCertificateResponse struct {
 
 func (x *IssueCertificateResponse) Reset() {
 	*x = IssueCertificateResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[71]
+	mi := &file_hizov1_hizo_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4639,7 +4719,7 @@ func (x *IssueCertificateResponse) String() string {
 func (*IssueCertificateResponse) ProtoMessage() {}
 
 func (x *IssueCertificateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[71]
+	mi := &file_hizov1_hizo_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4652,7 +4732,7 @@ func (x *IssueCertificateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IssueCertificateResponse.ProtoReflect.Descriptor instead.
 func (*IssueCertificateResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{71}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *IssueCertificateResponse) GetChainPem() []byte {
@@ -4678,7 +4758,7 @@ type RevokeTokensRequest struct {
 
 func (x *RevokeTokensRequest) Reset() {
 	*x = RevokeTokensRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[72]
+	mi := &file_hizov1_hizo_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4690,7 +4770,7 @@ func (x *RevokeTokensRequest) String() string {
 func (*RevokeTokensRequest) ProtoMessage() {}
 
 func (x *RevokeTokensRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[72]
+	mi := &file_hizov1_hizo_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4703,7 +4783,7 @@ func (x *RevokeTokensRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeTokensRequest.ProtoReflect.Descriptor instead.
 func (*RevokeTokensRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{72}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *RevokeTokensRequest) GetPrincipal() string {
@@ -4721,7 +4801,7 @@ type RevokeTokensResponse struct {
 
 func (x *RevokeTokensResponse) Reset() {
 	*x = RevokeTokensResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[73]
+	mi := &file_hizov1_hizo_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4733,7 +4813,7 @@ func (x *RevokeTokensResponse) String() string {
 func (*RevokeTokensResponse) ProtoMessage() {}
 
 func (x *RevokeTokensResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[73]
+	mi := &file_hizov1_hizo_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4746,7 +4826,7 @@ func (x *RevokeTokensResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeTokensResponse.ProtoReflect.Descriptor instead.
 func (*RevokeTokensResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{73}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{75}
 }
 
 type PutPolicyRequest struct {
@@ -4759,7 +4839,7 @@ type PutPolicyRequest struct {
 
 func (x *PutPolicyRequest) Reset() {
 	*x = PutPolicyRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[74]
+	mi := &file_hizov1_hizo_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4771,7 +4851,7 @@ func (x *PutPolicyRequest) String() string {
 func (*PutPolicyRequest) ProtoMessage() {}
 
 func (x *PutPolicyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[74]
+	mi := &file_hizov1_hizo_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4784,7 +4864,7 @@ func (x *PutPolicyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutPolicyRequest.ProtoReflect.Descriptor instead.
 func (*PutPolicyRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{74}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *PutPolicyRequest) GetName() string {
@@ -4815,7 +4895,7 @@ type Policy struct {
 
 func (x *Policy) Reset() {
 	*x = Policy{}
-	mi := &file_hizov1_hizo_proto_msgTypes[75]
+	mi := &file_hizov1_hizo_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4827,7 +4907,7 @@ func (x *Policy) String() string {
 func (*Policy) ProtoMessage() {}
 
 func (x *Policy) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[75]
+	mi := &file_hizov1_hizo_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4840,7 +4920,7 @@ func (x *Policy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Policy.ProtoReflect.Descriptor instead.
 func (*Policy) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{75}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *Policy) GetName() string {
@@ -4895,7 +4975,7 @@ type ListPoliciesRequest struct {
 
 func (x *ListPoliciesRequest) Reset() {
 	*x = ListPoliciesRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[76]
+	mi := &file_hizov1_hizo_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4907,7 +4987,7 @@ func (x *ListPoliciesRequest) String() string {
 func (*ListPoliciesRequest) ProtoMessage() {}
 
 func (x *ListPoliciesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[76]
+	mi := &file_hizov1_hizo_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4920,7 +5000,7 @@ func (x *ListPoliciesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPoliciesRequest.ProtoReflect.Descriptor instead.
 func (*ListPoliciesRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{76}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *ListPoliciesRequest) GetAfter() string {
@@ -4940,7 +5020,7 @@ type ListPoliciesResponse struct {
 
 func (x *ListPoliciesResponse) Reset() {
 	*x = ListPoliciesResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[77]
+	mi := &file_hizov1_hizo_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4952,7 +5032,7 @@ func (x *ListPoliciesResponse) String() string {
 func (*ListPoliciesResponse) ProtoMessage() {}
 
 func (x *ListPoliciesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[77]
+	mi := &file_hizov1_hizo_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4965,7 +5045,7 @@ func (x *ListPoliciesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPoliciesResponse.ProtoReflect.Descriptor instead.
 func (*ListPoliciesResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{77}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *ListPoliciesResponse) GetPolicies() []*Policy {
@@ -4991,7 +5071,7 @@ type GetPolicyRequest struct {
 
 func (x *GetPolicyRequest) Reset() {
 	*x = GetPolicyRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[78]
+	mi := &file_hizov1_hizo_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5003,7 +5083,7 @@ func (x *GetPolicyRequest) String() string {
 func (*GetPolicyRequest) ProtoMessage() {}
 
 func (x *GetPolicyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[78]
+	mi := &file_hizov1_hizo_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5016,7 +5096,7 @@ func (x *GetPolicyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPolicyRequest.ProtoReflect.Descriptor instead.
 func (*GetPolicyRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{78}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *GetPolicyRequest) GetName() string {
@@ -5035,7 +5115,7 @@ type DeletePolicyRequest struct {
 
 func (x *DeletePolicyRequest) Reset() {
 	*x = DeletePolicyRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[79]
+	mi := &file_hizov1_hizo_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5047,7 +5127,7 @@ func (x *DeletePolicyRequest) String() string {
 func (*DeletePolicyRequest) ProtoMessage() {}
 
 func (x *DeletePolicyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[79]
+	mi := &file_hizov1_hizo_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5060,7 +5140,7 @@ func (x *DeletePolicyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeletePolicyRequest.ProtoReflect.Descriptor instead.
 func (*DeletePolicyRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{79}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *DeletePolicyRequest) GetName() string {
@@ -5078,7 +5158,7 @@ type DeletePolicyResponse struct {
 
 func (x *DeletePolicyResponse) Reset() {
 	*x = DeletePolicyResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[80]
+	mi := &file_hizov1_hizo_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5090,7 +5170,7 @@ func (x *DeletePolicyResponse) String() string {
 func (*DeletePolicyResponse) ProtoMessage() {}
 
 func (x *DeletePolicyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[80]
+	mi := &file_hizov1_hizo_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5103,7 +5183,7 @@ func (x *DeletePolicyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeletePolicyResponse.ProtoReflect.Descriptor instead.
 func (*DeletePolicyResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{80}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{82}
 }
 
 type ExplainRequest struct {
@@ -5128,7 +5208,7 @@ type ExplainRequest struct {
 	// sink.cancel, sink.list, sink.resend, pipeline.create, pipeline.list, pipeline.show,
 	// pipeline.grant, pipeline.set, pipeline.delete, pipeline.key, pipeline.rotate-key,
 	// pipeline.revoke-encrypted, pipeline.reencrypt, audit.releases, vault.delegate, share.add,
-	// share.remove, share.list.
+	// share.remove, share.list, vault.delete.
 	Action string `protobuf:"bytes,2,opt,name=action,proto3" json:"action,omitempty"`
 	// a vault ("ml"), secret ("ml/db"), field ("ml/db#password") or hizo:// reference; empty for the
 	// cluster itself
@@ -5140,7 +5220,7 @@ type ExplainRequest struct {
 
 func (x *ExplainRequest) Reset() {
 	*x = ExplainRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[81]
+	mi := &file_hizov1_hizo_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5152,7 +5232,7 @@ func (x *ExplainRequest) String() string {
 func (*ExplainRequest) ProtoMessage() {}
 
 func (x *ExplainRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[81]
+	mi := &file_hizov1_hizo_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5165,7 +5245,7 @@ func (x *ExplainRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainRequest.ProtoReflect.Descriptor instead.
 func (*ExplainRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{81}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *ExplainRequest) GetPrincipal() string {
@@ -5205,7 +5285,7 @@ type GetPermissionsRequest struct {
 
 func (x *GetPermissionsRequest) Reset() {
 	*x = GetPermissionsRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[82]
+	mi := &file_hizov1_hizo_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5217,7 +5297,7 @@ func (x *GetPermissionsRequest) String() string {
 func (*GetPermissionsRequest) ProtoMessage() {}
 
 func (x *GetPermissionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[82]
+	mi := &file_hizov1_hizo_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5230,7 +5310,7 @@ func (x *GetPermissionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPermissionsRequest.ProtoReflect.Descriptor instead.
 func (*GetPermissionsRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{82}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *GetPermissionsRequest) GetResources() []string {
@@ -5249,7 +5329,7 @@ type GetPermissionsResponse struct {
 
 func (x *GetPermissionsResponse) Reset() {
 	*x = GetPermissionsResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[83]
+	mi := &file_hizov1_hizo_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5261,7 +5341,7 @@ func (x *GetPermissionsResponse) String() string {
 func (*GetPermissionsResponse) ProtoMessage() {}
 
 func (x *GetPermissionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[83]
+	mi := &file_hizov1_hizo_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5274,7 +5354,7 @@ func (x *GetPermissionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPermissionsResponse.ProtoReflect.Descriptor instead.
 func (*GetPermissionsResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{83}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *GetPermissionsResponse) GetItems() []*GetPermissionsResponse_Item {
@@ -5298,7 +5378,7 @@ type ExplainResponse struct {
 
 func (x *ExplainResponse) Reset() {
 	*x = ExplainResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[84]
+	mi := &file_hizov1_hizo_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5310,7 +5390,7 @@ func (x *ExplainResponse) String() string {
 func (*ExplainResponse) ProtoMessage() {}
 
 func (x *ExplainResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[84]
+	mi := &file_hizov1_hizo_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5323,7 +5403,7 @@ func (x *ExplainResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainResponse.ProtoReflect.Descriptor instead.
 func (*ExplainResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{84}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *ExplainResponse) GetAllowed() bool {
@@ -5389,7 +5469,7 @@ type AuditRecord struct {
 
 func (x *AuditRecord) Reset() {
 	*x = AuditRecord{}
-	mi := &file_hizov1_hizo_proto_msgTypes[85]
+	mi := &file_hizov1_hizo_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5401,7 +5481,7 @@ func (x *AuditRecord) String() string {
 func (*AuditRecord) ProtoMessage() {}
 
 func (x *AuditRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[85]
+	mi := &file_hizov1_hizo_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5414,7 +5494,7 @@ func (x *AuditRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditRecord.ProtoReflect.Descriptor instead.
 func (*AuditRecord) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{85}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *AuditRecord) GetSequence() uint64 {
@@ -5542,7 +5622,7 @@ type TailRequest struct {
 
 func (x *TailRequest) Reset() {
 	*x = TailRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[86]
+	mi := &file_hizov1_hizo_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5554,7 +5634,7 @@ func (x *TailRequest) String() string {
 func (*TailRequest) ProtoMessage() {}
 
 func (x *TailRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[86]
+	mi := &file_hizov1_hizo_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5567,7 +5647,7 @@ func (x *TailRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TailRequest.ProtoReflect.Descriptor instead.
 func (*TailRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{86}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *TailRequest) GetFrom() uint64 {
@@ -5614,7 +5694,7 @@ type SearchRequest struct {
 
 func (x *SearchRequest) Reset() {
 	*x = SearchRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[87]
+	mi := &file_hizov1_hizo_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5626,7 +5706,7 @@ func (x *SearchRequest) String() string {
 func (*SearchRequest) ProtoMessage() {}
 
 func (x *SearchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[87]
+	mi := &file_hizov1_hizo_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5639,7 +5719,7 @@ func (x *SearchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SearchRequest.ProtoReflect.Descriptor instead.
 func (*SearchRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{87}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *SearchRequest) GetAsPipeline() string {
@@ -5740,7 +5820,7 @@ type SearchResponse struct {
 
 func (x *SearchResponse) Reset() {
 	*x = SearchResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[88]
+	mi := &file_hizov1_hizo_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5752,7 +5832,7 @@ func (x *SearchResponse) String() string {
 func (*SearchResponse) ProtoMessage() {}
 
 func (x *SearchResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[88]
+	mi := &file_hizov1_hizo_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5765,7 +5845,7 @@ func (x *SearchResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SearchResponse.ProtoReflect.Descriptor instead.
 func (*SearchResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{88}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *SearchResponse) GetRecords() []*AuditRecord {
@@ -5822,7 +5902,7 @@ type AuditGap struct {
 
 func (x *AuditGap) Reset() {
 	*x = AuditGap{}
-	mi := &file_hizov1_hizo_proto_msgTypes[89]
+	mi := &file_hizov1_hizo_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5834,7 +5914,7 @@ func (x *AuditGap) String() string {
 func (*AuditGap) ProtoMessage() {}
 
 func (x *AuditGap) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[89]
+	mi := &file_hizov1_hizo_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5847,7 +5927,7 @@ func (x *AuditGap) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditGap.ProtoReflect.Descriptor instead.
 func (*AuditGap) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{89}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *AuditGap) GetFirstSequence() uint64 {
@@ -5884,7 +5964,7 @@ type WhoRequest struct {
 
 func (x *WhoRequest) Reset() {
 	*x = WhoRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[90]
+	mi := &file_hizov1_hizo_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5896,7 +5976,7 @@ func (x *WhoRequest) String() string {
 func (*WhoRequest) ProtoMessage() {}
 
 func (x *WhoRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[90]
+	mi := &file_hizov1_hizo_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5909,7 +5989,7 @@ func (x *WhoRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhoRequest.ProtoReflect.Descriptor instead.
 func (*WhoRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{90}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *WhoRequest) GetResource() string {
@@ -5994,7 +6074,7 @@ type WhoResponse struct {
 
 func (x *WhoResponse) Reset() {
 	*x = WhoResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[91]
+	mi := &file_hizov1_hizo_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6006,7 +6086,7 @@ func (x *WhoResponse) String() string {
 func (*WhoResponse) ProtoMessage() {}
 
 func (x *WhoResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[91]
+	mi := &file_hizov1_hizo_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6019,7 +6099,7 @@ func (x *WhoResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhoResponse.ProtoReflect.Descriptor instead.
 func (*WhoResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{91}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *WhoResponse) GetReleases() []*Release {
@@ -6075,7 +6155,7 @@ type Release struct {
 
 func (x *Release) Reset() {
 	*x = Release{}
-	mi := &file_hizov1_hizo_proto_msgTypes[92]
+	mi := &file_hizov1_hizo_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6087,7 +6167,7 @@ func (x *Release) String() string {
 func (*Release) ProtoMessage() {}
 
 func (x *Release) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[92]
+	mi := &file_hizov1_hizo_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6100,7 +6180,7 @@ func (x *Release) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Release.ProtoReflect.Descriptor instead.
 func (*Release) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{92}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *Release) GetSequence() uint64 {
@@ -6203,7 +6283,7 @@ type WhatRequest struct {
 
 func (x *WhatRequest) Reset() {
 	*x = WhatRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[93]
+	mi := &file_hizov1_hizo_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6215,7 +6295,7 @@ func (x *WhatRequest) String() string {
 func (*WhatRequest) ProtoMessage() {}
 
 func (x *WhatRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[93]
+	mi := &file_hizov1_hizo_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6228,7 +6308,7 @@ func (x *WhatRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhatRequest.ProtoReflect.Descriptor instead.
 func (*WhatRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{93}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *WhatRequest) GetPrincipal() string {
@@ -6292,7 +6372,7 @@ type WhatResponse struct {
 
 func (x *WhatResponse) Reset() {
 	*x = WhatResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[94]
+	mi := &file_hizov1_hizo_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6304,7 +6384,7 @@ func (x *WhatResponse) String() string {
 func (*WhatResponse) ProtoMessage() {}
 
 func (x *WhatResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[94]
+	mi := &file_hizov1_hizo_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6317,7 +6397,7 @@ func (x *WhatResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhatResponse.ProtoReflect.Descriptor instead.
 func (*WhatResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{94}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *WhatResponse) GetValues() []*ReceivedValue {
@@ -6376,7 +6456,7 @@ type ReceivedValue struct {
 
 func (x *ReceivedValue) Reset() {
 	*x = ReceivedValue{}
-	mi := &file_hizov1_hizo_proto_msgTypes[95]
+	mi := &file_hizov1_hizo_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6388,7 +6468,7 @@ func (x *ReceivedValue) String() string {
 func (*ReceivedValue) ProtoMessage() {}
 
 func (x *ReceivedValue) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[95]
+	mi := &file_hizov1_hizo_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6401,7 +6481,7 @@ func (x *ReceivedValue) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReceivedValue.ProtoReflect.Descriptor instead.
 func (*ReceivedValue) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{95}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *ReceivedValue) GetKey() string {
@@ -6449,7 +6529,7 @@ type ExportRequest struct {
 
 func (x *ExportRequest) Reset() {
 	*x = ExportRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[96]
+	mi := &file_hizov1_hizo_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6461,7 +6541,7 @@ func (x *ExportRequest) String() string {
 func (*ExportRequest) ProtoMessage() {}
 
 func (x *ExportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[96]
+	mi := &file_hizov1_hizo_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6474,7 +6554,7 @@ func (x *ExportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportRequest.ProtoReflect.Descriptor instead.
 func (*ExportRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{96}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *ExportRequest) GetFrom() uint64 {
@@ -6500,7 +6580,7 @@ type ExportChunk struct {
 
 func (x *ExportChunk) Reset() {
 	*x = ExportChunk{}
-	mi := &file_hizov1_hizo_proto_msgTypes[97]
+	mi := &file_hizov1_hizo_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6512,7 +6592,7 @@ func (x *ExportChunk) String() string {
 func (*ExportChunk) ProtoMessage() {}
 
 func (x *ExportChunk) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[97]
+	mi := &file_hizov1_hizo_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6525,7 +6605,7 @@ func (x *ExportChunk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportChunk.ProtoReflect.Descriptor instead.
 func (*ExportChunk) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{97}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *ExportChunk) GetData() []byte {
@@ -6544,7 +6624,7 @@ type ProveRequest struct {
 
 func (x *ProveRequest) Reset() {
 	*x = ProveRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[98]
+	mi := &file_hizov1_hizo_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6556,7 +6636,7 @@ func (x *ProveRequest) String() string {
 func (*ProveRequest) ProtoMessage() {}
 
 func (x *ProveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[98]
+	mi := &file_hizov1_hizo_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6569,7 +6649,7 @@ func (x *ProveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProveRequest.ProtoReflect.Descriptor instead.
 func (*ProveRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{98}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *ProveRequest) GetSequence() uint64 {
@@ -6591,7 +6671,7 @@ type ProveResponse struct {
 
 func (x *ProveResponse) Reset() {
 	*x = ProveResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[99]
+	mi := &file_hizov1_hizo_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6603,7 +6683,7 @@ func (x *ProveResponse) String() string {
 func (*ProveResponse) ProtoMessage() {}
 
 func (x *ProveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[99]
+	mi := &file_hizov1_hizo_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6616,7 +6696,7 @@ func (x *ProveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProveResponse.ProtoReflect.Descriptor instead.
 func (*ProveResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{99}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *ProveResponse) GetRecord() *AuditRecord {
@@ -6655,7 +6735,7 @@ type CheckpointRequest struct {
 
 func (x *CheckpointRequest) Reset() {
 	*x = CheckpointRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[100]
+	mi := &file_hizov1_hizo_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6667,7 +6747,7 @@ func (x *CheckpointRequest) String() string {
 func (*CheckpointRequest) ProtoMessage() {}
 
 func (x *CheckpointRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[100]
+	mi := &file_hizov1_hizo_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6680,7 +6760,7 @@ func (x *CheckpointRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckpointRequest.ProtoReflect.Descriptor instead.
 func (*CheckpointRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{100}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{102}
 }
 
 type CheckpointResponse struct {
@@ -6694,7 +6774,7 @@ type CheckpointResponse struct {
 
 func (x *CheckpointResponse) Reset() {
 	*x = CheckpointResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[101]
+	mi := &file_hizov1_hizo_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6706,7 +6786,7 @@ func (x *CheckpointResponse) String() string {
 func (*CheckpointResponse) ProtoMessage() {}
 
 func (x *CheckpointResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[101]
+	mi := &file_hizov1_hizo_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6719,7 +6799,7 @@ func (x *CheckpointResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckpointResponse.ProtoReflect.Descriptor instead.
 func (*CheckpointResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{101}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *CheckpointResponse) GetCheckpoint() string {
@@ -6758,7 +6838,7 @@ type InitRequest struct {
 
 func (x *InitRequest) Reset() {
 	*x = InitRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[102]
+	mi := &file_hizov1_hizo_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6770,7 +6850,7 @@ func (x *InitRequest) String() string {
 func (*InitRequest) ProtoMessage() {}
 
 func (x *InitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[102]
+	mi := &file_hizov1_hizo_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6783,7 +6863,7 @@ func (x *InitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InitRequest.ProtoReflect.Descriptor instead.
 func (*InitRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{102}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *InitRequest) GetBootstrapToken() string {
@@ -6843,7 +6923,7 @@ type InitResponse struct {
 
 func (x *InitResponse) Reset() {
 	*x = InitResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[103]
+	mi := &file_hizov1_hizo_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6855,7 +6935,7 @@ func (x *InitResponse) String() string {
 func (*InitResponse) ProtoMessage() {}
 
 func (x *InitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[103]
+	mi := &file_hizov1_hizo_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6868,7 +6948,7 @@ func (x *InitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InitResponse.ProtoReflect.Descriptor instead.
 func (*InitResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{103}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *InitResponse) GetClusterId() string {
@@ -6928,7 +7008,7 @@ type StatusRequest struct {
 
 func (x *StatusRequest) Reset() {
 	*x = StatusRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[104]
+	mi := &file_hizov1_hizo_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6940,7 +7020,7 @@ func (x *StatusRequest) String() string {
 func (*StatusRequest) ProtoMessage() {}
 
 func (x *StatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[104]
+	mi := &file_hizov1_hizo_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6953,7 +7033,7 @@ func (x *StatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusRequest.ProtoReflect.Descriptor instead.
 func (*StatusRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{104}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{106}
 }
 
 type StatusResponse struct {
@@ -6989,7 +7069,7 @@ type StatusResponse struct {
 
 func (x *StatusResponse) Reset() {
 	*x = StatusResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[105]
+	mi := &file_hizov1_hizo_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7001,7 +7081,7 @@ func (x *StatusResponse) String() string {
 func (*StatusResponse) ProtoMessage() {}
 
 func (x *StatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[105]
+	mi := &file_hizov1_hizo_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7014,7 +7094,7 @@ func (x *StatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusResponse.ProtoReflect.Descriptor instead.
 func (*StatusResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{105}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *StatusResponse) GetNodeId() string {
@@ -7179,7 +7259,7 @@ type MembersRequest struct {
 
 func (x *MembersRequest) Reset() {
 	*x = MembersRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[106]
+	mi := &file_hizov1_hizo_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7191,7 +7271,7 @@ func (x *MembersRequest) String() string {
 func (*MembersRequest) ProtoMessage() {}
 
 func (x *MembersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[106]
+	mi := &file_hizov1_hizo_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7204,7 +7284,7 @@ func (x *MembersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MembersRequest.ProtoReflect.Descriptor instead.
 func (*MembersRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{106}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{108}
 }
 
 type MembersResponse struct {
@@ -7217,7 +7297,7 @@ type MembersResponse struct {
 
 func (x *MembersResponse) Reset() {
 	*x = MembersResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[107]
+	mi := &file_hizov1_hizo_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7229,7 +7309,7 @@ func (x *MembersResponse) String() string {
 func (*MembersResponse) ProtoMessage() {}
 
 func (x *MembersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[107]
+	mi := &file_hizov1_hizo_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7242,7 +7322,7 @@ func (x *MembersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MembersResponse.ProtoReflect.Descriptor instead.
 func (*MembersResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{107}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *MembersResponse) GetMembers() []*Member {
@@ -7284,7 +7364,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_hizov1_hizo_proto_msgTypes[108]
+	mi := &file_hizov1_hizo_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7296,7 +7376,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[108]
+	mi := &file_hizov1_hizo_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7309,7 +7389,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{108}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *Member) GetId() string {
@@ -7433,7 +7513,7 @@ type PromoteRequest struct {
 
 func (x *PromoteRequest) Reset() {
 	*x = PromoteRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[109]
+	mi := &file_hizov1_hizo_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7445,7 +7525,7 @@ func (x *PromoteRequest) String() string {
 func (*PromoteRequest) ProtoMessage() {}
 
 func (x *PromoteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[109]
+	mi := &file_hizov1_hizo_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7458,7 +7538,7 @@ func (x *PromoteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PromoteRequest.ProtoReflect.Descriptor instead.
 func (*PromoteRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{109}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *PromoteRequest) GetNode() string {
@@ -7477,7 +7557,7 @@ type DemoteRequest struct {
 
 func (x *DemoteRequest) Reset() {
 	*x = DemoteRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[110]
+	mi := &file_hizov1_hizo_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7489,7 +7569,7 @@ func (x *DemoteRequest) String() string {
 func (*DemoteRequest) ProtoMessage() {}
 
 func (x *DemoteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[110]
+	mi := &file_hizov1_hizo_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7502,7 +7582,7 @@ func (x *DemoteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DemoteRequest.ProtoReflect.Descriptor instead.
 func (*DemoteRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{110}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *DemoteRequest) GetNode() string {
@@ -7523,7 +7603,7 @@ type AttestRequest struct {
 
 func (x *AttestRequest) Reset() {
 	*x = AttestRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[111]
+	mi := &file_hizov1_hizo_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7535,7 +7615,7 @@ func (x *AttestRequest) String() string {
 func (*AttestRequest) ProtoMessage() {}
 
 func (x *AttestRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[111]
+	mi := &file_hizov1_hizo_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7548,7 +7628,7 @@ func (x *AttestRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AttestRequest.ProtoReflect.Descriptor instead.
 func (*AttestRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{111}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *AttestRequest) GetNode() string {
@@ -7583,7 +7663,7 @@ type AttestResponse struct {
 
 func (x *AttestResponse) Reset() {
 	*x = AttestResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[112]
+	mi := &file_hizov1_hizo_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7595,7 +7675,7 @@ func (x *AttestResponse) String() string {
 func (*AttestResponse) ProtoMessage() {}
 
 func (x *AttestResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[112]
+	mi := &file_hizov1_hizo_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7608,7 +7688,7 @@ func (x *AttestResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AttestResponse.ProtoReflect.Descriptor instead.
 func (*AttestResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{112}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *AttestResponse) GetKeyFingerprint() string {
@@ -7677,7 +7757,7 @@ type TransferLeaderRequest struct {
 
 func (x *TransferLeaderRequest) Reset() {
 	*x = TransferLeaderRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[113]
+	mi := &file_hizov1_hizo_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7689,7 +7769,7 @@ func (x *TransferLeaderRequest) String() string {
 func (*TransferLeaderRequest) ProtoMessage() {}
 
 func (x *TransferLeaderRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[113]
+	mi := &file_hizov1_hizo_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7702,7 +7782,7 @@ func (x *TransferLeaderRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeaderRequest.ProtoReflect.Descriptor instead.
 func (*TransferLeaderRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{113}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *TransferLeaderRequest) GetNode() string {
@@ -7722,7 +7802,7 @@ type TransferLeaderResponse struct {
 
 func (x *TransferLeaderResponse) Reset() {
 	*x = TransferLeaderResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[114]
+	mi := &file_hizov1_hizo_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7734,7 +7814,7 @@ func (x *TransferLeaderResponse) String() string {
 func (*TransferLeaderResponse) ProtoMessage() {}
 
 func (x *TransferLeaderResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[114]
+	mi := &file_hizov1_hizo_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7747,7 +7827,7 @@ func (x *TransferLeaderResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeaderResponse.ProtoReflect.Descriptor instead.
 func (*TransferLeaderResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{114}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{116}
 }
 
 func (x *TransferLeaderResponse) GetLeaderId() string {
@@ -7773,7 +7853,7 @@ type CorrectTimeRequest struct {
 
 func (x *CorrectTimeRequest) Reset() {
 	*x = CorrectTimeRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[115]
+	mi := &file_hizov1_hizo_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7785,7 +7865,7 @@ func (x *CorrectTimeRequest) String() string {
 func (*CorrectTimeRequest) ProtoMessage() {}
 
 func (x *CorrectTimeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[115]
+	mi := &file_hizov1_hizo_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7798,7 +7878,7 @@ func (x *CorrectTimeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CorrectTimeRequest.ProtoReflect.Descriptor instead.
 func (*CorrectTimeRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{115}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{117}
 }
 
 func (x *CorrectTimeRequest) GetReason() string {
@@ -7818,7 +7898,7 @@ type CorrectTimeResponse struct {
 
 func (x *CorrectTimeResponse) Reset() {
 	*x = CorrectTimeResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[116]
+	mi := &file_hizov1_hizo_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7830,7 +7910,7 @@ func (x *CorrectTimeResponse) String() string {
 func (*CorrectTimeResponse) ProtoMessage() {}
 
 func (x *CorrectTimeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[116]
+	mi := &file_hizov1_hizo_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7843,7 +7923,7 @@ func (x *CorrectTimeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CorrectTimeResponse.ProtoReflect.Descriptor instead.
 func (*CorrectTimeResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{116}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{118}
 }
 
 func (x *CorrectTimeResponse) GetBeforeUnixMs() int64 {
@@ -7868,7 +7948,7 @@ type GetMembershipRequest struct {
 
 func (x *GetMembershipRequest) Reset() {
 	*x = GetMembershipRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[117]
+	mi := &file_hizov1_hizo_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7880,7 +7960,7 @@ func (x *GetMembershipRequest) String() string {
 func (*GetMembershipRequest) ProtoMessage() {}
 
 func (x *GetMembershipRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[117]
+	mi := &file_hizov1_hizo_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7893,7 +7973,7 @@ func (x *GetMembershipRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetMembershipRequest.ProtoReflect.Descriptor instead.
 func (*GetMembershipRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{117}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{119}
 }
 
 type MembershipSettings struct {
@@ -7907,7 +7987,7 @@ type MembershipSettings struct {
 
 func (x *MembershipSettings) Reset() {
 	*x = MembershipSettings{}
-	mi := &file_hizov1_hizo_proto_msgTypes[118]
+	mi := &file_hizov1_hizo_proto_msgTypes[120]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7919,7 +7999,7 @@ func (x *MembershipSettings) String() string {
 func (*MembershipSettings) ProtoMessage() {}
 
 func (x *MembershipSettings) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[118]
+	mi := &file_hizov1_hizo_proto_msgTypes[120]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7932,7 +8012,7 @@ func (x *MembershipSettings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MembershipSettings.ProtoReflect.Descriptor instead.
 func (*MembershipSettings) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{118}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{120}
 }
 
 func (x *MembershipSettings) GetStabilizeMs() int64 {
@@ -7966,7 +8046,7 @@ type SetMembershipRequest struct {
 
 func (x *SetMembershipRequest) Reset() {
 	*x = SetMembershipRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[119]
+	mi := &file_hizov1_hizo_proto_msgTypes[121]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7978,7 +8058,7 @@ func (x *SetMembershipRequest) String() string {
 func (*SetMembershipRequest) ProtoMessage() {}
 
 func (x *SetMembershipRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[119]
+	mi := &file_hizov1_hizo_proto_msgTypes[121]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7991,7 +8071,7 @@ func (x *SetMembershipRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetMembershipRequest.ProtoReflect.Descriptor instead.
 func (*SetMembershipRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{119}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{121}
 }
 
 func (x *SetMembershipRequest) GetStabilizeMs() int64 {
@@ -8017,7 +8097,7 @@ type UnsealRequest struct {
 
 func (x *UnsealRequest) Reset() {
 	*x = UnsealRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[120]
+	mi := &file_hizov1_hizo_proto_msgTypes[122]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8029,7 +8109,7 @@ func (x *UnsealRequest) String() string {
 func (*UnsealRequest) ProtoMessage() {}
 
 func (x *UnsealRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[120]
+	mi := &file_hizov1_hizo_proto_msgTypes[122]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8042,7 +8122,7 @@ func (x *UnsealRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnsealRequest.ProtoReflect.Descriptor instead.
 func (*UnsealRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{120}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{122}
 }
 
 func (x *UnsealRequest) GetShare() string {
@@ -8063,7 +8143,7 @@ type UnsealResponse struct {
 
 func (x *UnsealResponse) Reset() {
 	*x = UnsealResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[121]
+	mi := &file_hizov1_hizo_proto_msgTypes[123]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8075,7 +8155,7 @@ func (x *UnsealResponse) String() string {
 func (*UnsealResponse) ProtoMessage() {}
 
 func (x *UnsealResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[121]
+	mi := &file_hizov1_hizo_proto_msgTypes[123]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8088,7 +8168,7 @@ func (x *UnsealResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnsealResponse.ProtoReflect.Descriptor instead.
 func (*UnsealResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{121}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{123}
 }
 
 func (x *UnsealResponse) GetSealed() bool {
@@ -8125,7 +8205,7 @@ type ApproveAccessRequest struct {
 
 func (x *ApproveAccessRequest) Reset() {
 	*x = ApproveAccessRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[122]
+	mi := &file_hizov1_hizo_proto_msgTypes[124]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8137,7 +8217,7 @@ func (x *ApproveAccessRequest) String() string {
 func (*ApproveAccessRequest) ProtoMessage() {}
 
 func (x *ApproveAccessRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[122]
+	mi := &file_hizov1_hizo_proto_msgTypes[124]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8150,7 +8230,7 @@ func (x *ApproveAccessRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApproveAccessRequest.ProtoReflect.Descriptor instead.
 func (*ApproveAccessRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{122}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{124}
 }
 
 func (x *ApproveAccessRequest) GetCodeHash() []byte {
@@ -8186,7 +8266,7 @@ type ApproveAccessResponse struct {
 
 func (x *ApproveAccessResponse) Reset() {
 	*x = ApproveAccessResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[123]
+	mi := &file_hizov1_hizo_proto_msgTypes[125]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8198,7 +8278,7 @@ func (x *ApproveAccessResponse) String() string {
 func (*ApproveAccessResponse) ProtoMessage() {}
 
 func (x *ApproveAccessResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[123]
+	mi := &file_hizov1_hizo_proto_msgTypes[125]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8211,7 +8291,7 @@ func (x *ApproveAccessResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApproveAccessResponse.ProtoReflect.Descriptor instead.
 func (*ApproveAccessResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{123}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{125}
 }
 
 func (x *ApproveAccessResponse) GetHave() uint32 {
@@ -8250,7 +8330,7 @@ type SealRequest struct {
 
 func (x *SealRequest) Reset() {
 	*x = SealRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[124]
+	mi := &file_hizov1_hizo_proto_msgTypes[126]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8262,7 +8342,7 @@ func (x *SealRequest) String() string {
 func (*SealRequest) ProtoMessage() {}
 
 func (x *SealRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[124]
+	mi := &file_hizov1_hizo_proto_msgTypes[126]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8275,7 +8355,7 @@ func (x *SealRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SealRequest.ProtoReflect.Descriptor instead.
 func (*SealRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{124}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{126}
 }
 
 type SealResponse struct {
@@ -8286,7 +8366,7 @@ type SealResponse struct {
 
 func (x *SealResponse) Reset() {
 	*x = SealResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[125]
+	mi := &file_hizov1_hizo_proto_msgTypes[127]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8298,7 +8378,7 @@ func (x *SealResponse) String() string {
 func (*SealResponse) ProtoMessage() {}
 
 func (x *SealResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[125]
+	mi := &file_hizov1_hizo_proto_msgTypes[127]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8311,7 +8391,7 @@ func (x *SealResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SealResponse.ProtoReflect.Descriptor instead.
 func (*SealResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{125}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{127}
 }
 
 type JoinTokenRequest struct {
@@ -8326,7 +8406,7 @@ type JoinTokenRequest struct {
 
 func (x *JoinTokenRequest) Reset() {
 	*x = JoinTokenRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[126]
+	mi := &file_hizov1_hizo_proto_msgTypes[128]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8338,7 +8418,7 @@ func (x *JoinTokenRequest) String() string {
 func (*JoinTokenRequest) ProtoMessage() {}
 
 func (x *JoinTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[126]
+	mi := &file_hizov1_hizo_proto_msgTypes[128]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8351,7 +8431,7 @@ func (x *JoinTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinTokenRequest.ProtoReflect.Descriptor instead.
 func (*JoinTokenRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{126}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{128}
 }
 
 func (x *JoinTokenRequest) GetNode() string {
@@ -8392,7 +8472,7 @@ type JoinTokenResponse struct {
 
 func (x *JoinTokenResponse) Reset() {
 	*x = JoinTokenResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[127]
+	mi := &file_hizov1_hizo_proto_msgTypes[129]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8404,7 +8484,7 @@ func (x *JoinTokenResponse) String() string {
 func (*JoinTokenResponse) ProtoMessage() {}
 
 func (x *JoinTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[127]
+	mi := &file_hizov1_hizo_proto_msgTypes[129]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8417,7 +8497,7 @@ func (x *JoinTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinTokenResponse.ProtoReflect.Descriptor instead.
 func (*JoinTokenResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{127}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{129}
 }
 
 func (x *JoinTokenResponse) GetToken() string {
@@ -8444,7 +8524,7 @@ type ApproveRequest struct {
 
 func (x *ApproveRequest) Reset() {
 	*x = ApproveRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[128]
+	mi := &file_hizov1_hizo_proto_msgTypes[130]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8456,7 +8536,7 @@ func (x *ApproveRequest) String() string {
 func (*ApproveRequest) ProtoMessage() {}
 
 func (x *ApproveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[128]
+	mi := &file_hizov1_hizo_proto_msgTypes[130]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8469,7 +8549,7 @@ func (x *ApproveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApproveRequest.ProtoReflect.Descriptor instead.
 func (*ApproveRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{128}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{130}
 }
 
 func (x *ApproveRequest) GetNode() string {
@@ -8496,7 +8576,7 @@ type QuarantineRequest struct {
 
 func (x *QuarantineRequest) Reset() {
 	*x = QuarantineRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[129]
+	mi := &file_hizov1_hizo_proto_msgTypes[131]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8508,7 +8588,7 @@ func (x *QuarantineRequest) String() string {
 func (*QuarantineRequest) ProtoMessage() {}
 
 func (x *QuarantineRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[129]
+	mi := &file_hizov1_hizo_proto_msgTypes[131]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8521,7 +8601,7 @@ func (x *QuarantineRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuarantineRequest.ProtoReflect.Descriptor instead.
 func (*QuarantineRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{129}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{131}
 }
 
 func (x *QuarantineRequest) GetNode() string {
@@ -8547,7 +8627,7 @@ type RemoveRequest struct {
 
 func (x *RemoveRequest) Reset() {
 	*x = RemoveRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[130]
+	mi := &file_hizov1_hizo_proto_msgTypes[132]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8559,7 +8639,7 @@ func (x *RemoveRequest) String() string {
 func (*RemoveRequest) ProtoMessage() {}
 
 func (x *RemoveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[130]
+	mi := &file_hizov1_hizo_proto_msgTypes[132]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8572,7 +8652,7 @@ func (x *RemoveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveRequest.ProtoReflect.Descriptor instead.
 func (*RemoveRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{130}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{132}
 }
 
 func (x *RemoveRequest) GetNode() string {
@@ -8590,7 +8670,7 @@ type RemoveResponse struct {
 
 func (x *RemoveResponse) Reset() {
 	*x = RemoveResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[131]
+	mi := &file_hizov1_hizo_proto_msgTypes[133]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8602,7 +8682,7 @@ func (x *RemoveResponse) String() string {
 func (*RemoveResponse) ProtoMessage() {}
 
 func (x *RemoveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[131]
+	mi := &file_hizov1_hizo_proto_msgTypes[133]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8615,7 +8695,7 @@ func (x *RemoveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveResponse.ProtoReflect.Descriptor instead.
 func (*RemoveResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{131}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{133}
 }
 
 type FieldsRequest_Ref struct {
@@ -8629,7 +8709,7 @@ type FieldsRequest_Ref struct {
 
 func (x *FieldsRequest_Ref) Reset() {
 	*x = FieldsRequest_Ref{}
-	mi := &file_hizov1_hizo_proto_msgTypes[137]
+	mi := &file_hizov1_hizo_proto_msgTypes[139]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8641,7 +8721,7 @@ func (x *FieldsRequest_Ref) String() string {
 func (*FieldsRequest_Ref) ProtoMessage() {}
 
 func (x *FieldsRequest_Ref) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[137]
+	mi := &file_hizov1_hizo_proto_msgTypes[139]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8654,7 +8734,7 @@ func (x *FieldsRequest_Ref) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FieldsRequest_Ref.ProtoReflect.Descriptor instead.
 func (*FieldsRequest_Ref) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{26, 0}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{28, 0}
 }
 
 func (x *FieldsRequest_Ref) GetVault() string {
@@ -8691,7 +8771,7 @@ type FieldsResponse_Field struct {
 
 func (x *FieldsResponse_Field) Reset() {
 	*x = FieldsResponse_Field{}
-	mi := &file_hizov1_hizo_proto_msgTypes[138]
+	mi := &file_hizov1_hizo_proto_msgTypes[140]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8703,7 +8783,7 @@ func (x *FieldsResponse_Field) String() string {
 func (*FieldsResponse_Field) ProtoMessage() {}
 
 func (x *FieldsResponse_Field) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[138]
+	mi := &file_hizov1_hizo_proto_msgTypes[140]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8716,7 +8796,7 @@ func (x *FieldsResponse_Field) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FieldsResponse_Field.ProtoReflect.Descriptor instead.
 func (*FieldsResponse_Field) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{27, 0}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{29, 0}
 }
 
 func (x *FieldsResponse_Field) GetName() string {
@@ -8745,7 +8825,7 @@ type InjectRequest_Ref struct {
 
 func (x *InjectRequest_Ref) Reset() {
 	*x = InjectRequest_Ref{}
-	mi := &file_hizov1_hizo_proto_msgTypes[141]
+	mi := &file_hizov1_hizo_proto_msgTypes[143]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8757,7 +8837,7 @@ func (x *InjectRequest_Ref) String() string {
 func (*InjectRequest_Ref) ProtoMessage() {}
 
 func (x *InjectRequest_Ref) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[141]
+	mi := &file_hizov1_hizo_proto_msgTypes[143]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8770,7 +8850,7 @@ func (x *InjectRequest_Ref) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InjectRequest_Ref.ProtoReflect.Descriptor instead.
 func (*InjectRequest_Ref) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{31, 0}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{33, 0}
 }
 
 func (x *InjectRequest_Ref) GetVault() string {
@@ -8811,7 +8891,7 @@ type InjectRequest_EncryptedVariable struct {
 
 func (x *InjectRequest_EncryptedVariable) Reset() {
 	*x = InjectRequest_EncryptedVariable{}
-	mi := &file_hizov1_hizo_proto_msgTypes[142]
+	mi := &file_hizov1_hizo_proto_msgTypes[144]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8823,7 +8903,7 @@ func (x *InjectRequest_EncryptedVariable) String() string {
 func (*InjectRequest_EncryptedVariable) ProtoMessage() {}
 
 func (x *InjectRequest_EncryptedVariable) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[142]
+	mi := &file_hizov1_hizo_proto_msgTypes[144]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8836,7 +8916,7 @@ func (x *InjectRequest_EncryptedVariable) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InjectRequest_EncryptedVariable.ProtoReflect.Descriptor instead.
 func (*InjectRequest_EncryptedVariable) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{31, 1}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{33, 1}
 }
 
 func (x *InjectRequest_EncryptedVariable) GetName() string {
@@ -8867,7 +8947,7 @@ type InjectRequest_Whole struct {
 
 func (x *InjectRequest_Whole) Reset() {
 	*x = InjectRequest_Whole{}
-	mi := &file_hizov1_hizo_proto_msgTypes[143]
+	mi := &file_hizov1_hizo_proto_msgTypes[145]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8879,7 +8959,7 @@ func (x *InjectRequest_Whole) String() string {
 func (*InjectRequest_Whole) ProtoMessage() {}
 
 func (x *InjectRequest_Whole) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[143]
+	mi := &file_hizov1_hizo_proto_msgTypes[145]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8892,7 +8972,7 @@ func (x *InjectRequest_Whole) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InjectRequest_Whole.ProtoReflect.Descriptor instead.
 func (*InjectRequest_Whole) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{31, 2}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{33, 2}
 }
 
 func (x *InjectRequest_Whole) GetVault() string {
@@ -8936,7 +9016,7 @@ type InjectResponse_Value struct {
 
 func (x *InjectResponse_Value) Reset() {
 	*x = InjectResponse_Value{}
-	mi := &file_hizov1_hizo_proto_msgTypes[144]
+	mi := &file_hizov1_hizo_proto_msgTypes[146]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8948,7 +9028,7 @@ func (x *InjectResponse_Value) String() string {
 func (*InjectResponse_Value) ProtoMessage() {}
 
 func (x *InjectResponse_Value) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[144]
+	mi := &file_hizov1_hizo_proto_msgTypes[146]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8961,7 +9041,7 @@ func (x *InjectResponse_Value) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InjectResponse_Value.ProtoReflect.Descriptor instead.
 func (*InjectResponse_Value) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{32, 0}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{34, 0}
 }
 
 func (x *InjectResponse_Value) GetVersion() uint32 {
@@ -9003,7 +9083,7 @@ type InjectResponse_Variable struct {
 
 func (x *InjectResponse_Variable) Reset() {
 	*x = InjectResponse_Variable{}
-	mi := &file_hizov1_hizo_proto_msgTypes[145]
+	mi := &file_hizov1_hizo_proto_msgTypes[147]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9015,7 +9095,7 @@ func (x *InjectResponse_Variable) String() string {
 func (*InjectResponse_Variable) ProtoMessage() {}
 
 func (x *InjectResponse_Variable) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[145]
+	mi := &file_hizov1_hizo_proto_msgTypes[147]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9028,7 +9108,7 @@ func (x *InjectResponse_Variable) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InjectResponse_Variable.ProtoReflect.Descriptor instead.
 func (*InjectResponse_Variable) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{32, 1}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{34, 1}
 }
 
 func (x *InjectResponse_Variable) GetName() string {
@@ -9082,7 +9162,7 @@ type InjectResponse_Whole struct {
 
 func (x *InjectResponse_Whole) Reset() {
 	*x = InjectResponse_Whole{}
-	mi := &file_hizov1_hizo_proto_msgTypes[146]
+	mi := &file_hizov1_hizo_proto_msgTypes[148]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9094,7 +9174,7 @@ func (x *InjectResponse_Whole) String() string {
 func (*InjectResponse_Whole) ProtoMessage() {}
 
 func (x *InjectResponse_Whole) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[146]
+	mi := &file_hizov1_hizo_proto_msgTypes[148]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9107,7 +9187,7 @@ func (x *InjectResponse_Whole) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InjectResponse_Whole.ProtoReflect.Descriptor instead.
 func (*InjectResponse_Whole) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{32, 2}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{34, 2}
 }
 
 func (x *InjectResponse_Whole) GetVersion() uint32 {
@@ -9170,7 +9250,7 @@ type ListInjectableResponse_Secret struct {
 
 func (x *ListInjectableResponse_Secret) Reset() {
 	*x = ListInjectableResponse_Secret{}
-	mi := &file_hizov1_hizo_proto_msgTypes[148]
+	mi := &file_hizov1_hizo_proto_msgTypes[150]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9182,7 +9262,7 @@ func (x *ListInjectableResponse_Secret) String() string {
 func (*ListInjectableResponse_Secret) ProtoMessage() {}
 
 func (x *ListInjectableResponse_Secret) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[148]
+	mi := &file_hizov1_hizo_proto_msgTypes[150]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9195,7 +9275,7 @@ func (x *ListInjectableResponse_Secret) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListInjectableResponse_Secret.ProtoReflect.Descriptor instead.
 func (*ListInjectableResponse_Secret) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{36, 0}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{38, 0}
 }
 
 func (x *ListInjectableResponse_Secret) GetVault() string {
@@ -9230,7 +9310,7 @@ type ListSecretsResponse_Item struct {
 
 func (x *ListSecretsResponse_Item) Reset() {
 	*x = ListSecretsResponse_Item{}
-	mi := &file_hizov1_hizo_proto_msgTypes[149]
+	mi := &file_hizov1_hizo_proto_msgTypes[151]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9242,7 +9322,7 @@ func (x *ListSecretsResponse_Item) String() string {
 func (*ListSecretsResponse_Item) ProtoMessage() {}
 
 func (x *ListSecretsResponse_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[149]
+	mi := &file_hizov1_hizo_proto_msgTypes[151]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9255,7 +9335,7 @@ func (x *ListSecretsResponse_Item) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSecretsResponse_Item.ProtoReflect.Descriptor instead.
 func (*ListSecretsResponse_Item) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{38, 0}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{40, 0}
 }
 
 func (x *ListSecretsResponse_Item) GetPath() string {
@@ -9292,7 +9372,7 @@ type VersionsResponse_Item struct {
 
 func (x *VersionsResponse_Item) Reset() {
 	*x = VersionsResponse_Item{}
-	mi := &file_hizov1_hizo_proto_msgTypes[150]
+	mi := &file_hizov1_hizo_proto_msgTypes[152]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9304,7 +9384,7 @@ func (x *VersionsResponse_Item) String() string {
 func (*VersionsResponse_Item) ProtoMessage() {}
 
 func (x *VersionsResponse_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[150]
+	mi := &file_hizov1_hizo_proto_msgTypes[152]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9317,7 +9397,7 @@ func (x *VersionsResponse_Item) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VersionsResponse_Item.ProtoReflect.Descriptor instead.
 func (*VersionsResponse_Item) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{40, 0}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{42, 0}
 }
 
 func (x *VersionsResponse_Item) GetVersion() uint32 {
@@ -9366,7 +9446,7 @@ type GetIdentityResponse_Credential struct {
 
 func (x *GetIdentityResponse_Credential) Reset() {
 	*x = GetIdentityResponse_Credential{}
-	mi := &file_hizov1_hizo_proto_msgTypes[153]
+	mi := &file_hizov1_hizo_proto_msgTypes[155]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9378,7 +9458,7 @@ func (x *GetIdentityResponse_Credential) String() string {
 func (*GetIdentityResponse_Credential) ProtoMessage() {}
 
 func (x *GetIdentityResponse_Credential) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[153]
+	mi := &file_hizov1_hizo_proto_msgTypes[155]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9391,7 +9471,7 @@ func (x *GetIdentityResponse_Credential) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetIdentityResponse_Credential.ProtoReflect.Descriptor instead.
 func (*GetIdentityResponse_Credential) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{49, 0}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{51, 0}
 }
 
 func (x *GetIdentityResponse_Credential) GetKind() string {
@@ -9427,7 +9507,7 @@ type GetIdentityResponse_Consumer struct {
 
 func (x *GetIdentityResponse_Consumer) Reset() {
 	*x = GetIdentityResponse_Consumer{}
-	mi := &file_hizov1_hizo_proto_msgTypes[154]
+	mi := &file_hizov1_hizo_proto_msgTypes[156]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9439,7 +9519,7 @@ func (x *GetIdentityResponse_Consumer) String() string {
 func (*GetIdentityResponse_Consumer) ProtoMessage() {}
 
 func (x *GetIdentityResponse_Consumer) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[154]
+	mi := &file_hizov1_hizo_proto_msgTypes[156]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9452,7 +9532,7 @@ func (x *GetIdentityResponse_Consumer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetIdentityResponse_Consumer.ProtoReflect.Descriptor instead.
 func (*GetIdentityResponse_Consumer) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{49, 1}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{51, 1}
 }
 
 func (x *GetIdentityResponse_Consumer) GetId() string {
@@ -9502,7 +9582,7 @@ type GetPermissionsResponse_Item struct {
 
 func (x *GetPermissionsResponse_Item) Reset() {
 	*x = GetPermissionsResponse_Item{}
-	mi := &file_hizov1_hizo_proto_msgTypes[155]
+	mi := &file_hizov1_hizo_proto_msgTypes[157]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9514,7 +9594,7 @@ func (x *GetPermissionsResponse_Item) String() string {
 func (*GetPermissionsResponse_Item) ProtoMessage() {}
 
 func (x *GetPermissionsResponse_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[155]
+	mi := &file_hizov1_hizo_proto_msgTypes[157]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9527,7 +9607,7 @@ func (x *GetPermissionsResponse_Item) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPermissionsResponse_Item.ProtoReflect.Descriptor instead.
 func (*GetPermissionsResponse_Item) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{83, 0}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{85, 0}
 }
 
 func (x *GetPermissionsResponse_Item) GetActions() []string {
@@ -9620,7 +9700,10 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"(\n" +
 	"\x12CreateVaultRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\"\xcb\x01\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\"(\n" +
+	"\x12DeleteVaultRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\"\x15\n" +
+	"\x13DeleteVaultResponse\"\xcb\x01\n" +
 	"\x05Vault\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12%\n" +
 	"\x0ekey_generation\x18\x02 \x01(\rR\rkeyGeneration\x12!\n" +
@@ -10331,9 +10414,10 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\x06Enroll\x12\x16.hizo.v1.EnrollRequest\x1a\x16.hizo.v1.LoginResponse\x129\n" +
 	"\x06Logout\x12\x16.hizo.v1.LogoutRequest\x1a\x17.hizo.v1.LogoutResponse\x126\n" +
 	"\x05Renew\x12\x15.hizo.v1.RenewRequest\x1a\x16.hizo.v1.LoginResponse\x12>\n" +
-	"\x06WhoAmI\x12\x16.hizo.v1.WhoAmIRequest\x1a\x17.hizo.v1.WhoAmIResponse\"\x03\x90\x02\x012\x9a\x03\n" +
+	"\x06WhoAmI\x12\x16.hizo.v1.WhoAmIRequest\x1a\x17.hizo.v1.WhoAmIResponse\"\x03\x90\x02\x012\xe4\x03\n" +
 	"\fVaultService\x12:\n" +
-	"\vCreateVault\x12\x1b.hizo.v1.CreateVaultRequest\x1a\x0e.hizo.v1.Vault\x12J\n" +
+	"\vCreateVault\x12\x1b.hizo.v1.CreateVaultRequest\x1a\x0e.hizo.v1.Vault\x12H\n" +
+	"\vDeleteVault\x12\x1b.hizo.v1.DeleteVaultRequest\x1a\x1c.hizo.v1.DeleteVaultResponse\x12J\n" +
 	"\n" +
 	"ListVaults\x12\x1a.hizo.v1.ListVaultsRequest\x1a\x1b.hizo.v1.ListVaultsResponse\"\x03\x90\x02\x01\x12?\n" +
 	"\bDelegate\x12\x18.hizo.v1.DelegateRequest\x1a\x19.hizo.v1.DelegateResponse\x121\n" +
@@ -10425,7 +10509,7 @@ func file_hizov1_hizo_proto_rawDescGZIP() []byte {
 	return file_hizov1_hizo_proto_rawDescData
 }
 
-var file_hizov1_hizo_proto_msgTypes = make([]protoimpl.MessageInfo, 157)
+var file_hizov1_hizo_proto_msgTypes = make([]protoimpl.MessageInfo, 159)
 var file_hizov1_hizo_proto_goTypes = []any{
 	(*LoginRequest)(nil),                    // 0: hizo.v1.LoginRequest
 	(*LoginWorkloadRequest)(nil),            // 1: hizo.v1.LoginWorkloadRequest
@@ -10440,212 +10524,214 @@ var file_hizov1_hizo_proto_goTypes = []any{
 	(*WhoAmIRequest)(nil),                   // 10: hizo.v1.WhoAmIRequest
 	(*WhoAmIResponse)(nil),                  // 11: hizo.v1.WhoAmIResponse
 	(*CreateVaultRequest)(nil),              // 12: hizo.v1.CreateVaultRequest
-	(*Vault)(nil),                           // 13: hizo.v1.Vault
-	(*QuotaUsage)(nil),                      // 14: hizo.v1.QuotaUsage
-	(*DelegateRequest)(nil),                 // 15: hizo.v1.DelegateRequest
-	(*DelegateResponse)(nil),                // 16: hizo.v1.DelegateResponse
-	(*ShareRequest)(nil),                    // 17: hizo.v1.ShareRequest
-	(*Share)(nil),                           // 18: hizo.v1.Share
-	(*RemoveShareResponse)(nil),             // 19: hizo.v1.RemoveShareResponse
-	(*ListSharesRequest)(nil),               // 20: hizo.v1.ListSharesRequest
-	(*ListSharesResponse)(nil),              // 21: hizo.v1.ListSharesResponse
-	(*ListVaultsRequest)(nil),               // 22: hizo.v1.ListVaultsRequest
-	(*ListVaultsResponse)(nil),              // 23: hizo.v1.ListVaultsResponse
-	(*PutRequest)(nil),                      // 24: hizo.v1.PutRequest
-	(*UpdateRequest)(nil),                   // 25: hizo.v1.UpdateRequest
-	(*FieldsRequest)(nil),                   // 26: hizo.v1.FieldsRequest
-	(*FieldsResponse)(nil),                  // 27: hizo.v1.FieldsResponse
-	(*PutResponse)(nil),                     // 28: hizo.v1.PutResponse
-	(*RevealRequest)(nil),                   // 29: hizo.v1.RevealRequest
-	(*RevealResponse)(nil),                  // 30: hizo.v1.RevealResponse
-	(*InjectRequest)(nil),                   // 31: hizo.v1.InjectRequest
-	(*InjectResponse)(nil),                  // 32: hizo.v1.InjectResponse
-	(*StartRequest)(nil),                    // 33: hizo.v1.StartRequest
-	(*StartResponse)(nil),                   // 34: hizo.v1.StartResponse
-	(*ListInjectableRequest)(nil),           // 35: hizo.v1.ListInjectableRequest
-	(*ListInjectableResponse)(nil),          // 36: hizo.v1.ListInjectableResponse
-	(*ListSecretsRequest)(nil),              // 37: hizo.v1.ListSecretsRequest
-	(*ListSecretsResponse)(nil),             // 38: hizo.v1.ListSecretsResponse
-	(*VersionsRequest)(nil),                 // 39: hizo.v1.VersionsRequest
-	(*VersionsResponse)(nil),                // 40: hizo.v1.VersionsResponse
-	(*ChangeVersionsRequest)(nil),           // 41: hizo.v1.ChangeVersionsRequest
-	(*PurgeRequest)(nil),                    // 42: hizo.v1.PurgeRequest
-	(*PurgeResponse)(nil),                   // 43: hizo.v1.PurgeResponse
-	(*SecretMetadata)(nil),                  // 44: hizo.v1.SecretMetadata
-	(*PutMetadataRequest)(nil),              // 45: hizo.v1.PutMetadataRequest
-	(*PutMetadataResponse)(nil),             // 46: hizo.v1.PutMetadataResponse
-	(*ChangeVersionsResponse)(nil),          // 47: hizo.v1.ChangeVersionsResponse
-	(*GetIdentityRequest)(nil),              // 48: hizo.v1.GetIdentityRequest
-	(*GetIdentityResponse)(nil),             // 49: hizo.v1.GetIdentityResponse
-	(*StopIdentityRequest)(nil),             // 50: hizo.v1.StopIdentityRequest
-	(*ListGrantsRequest)(nil),               // 51: hizo.v1.ListGrantsRequest
-	(*Grant)(nil),                           // 52: hizo.v1.Grant
-	(*ListGrantsResponse)(nil),              // 53: hizo.v1.ListGrantsResponse
-	(*RevokeGrantRequest)(nil),              // 54: hizo.v1.RevokeGrantRequest
-	(*RevokeGrantResponse)(nil),             // 55: hizo.v1.RevokeGrantResponse
-	(*CreateUserRequest)(nil),               // 56: hizo.v1.CreateUserRequest
-	(*SetPasswordRequest)(nil),              // 57: hizo.v1.SetPasswordRequest
-	(*Identity)(nil),                        // 58: hizo.v1.Identity
-	(*ListIdentitiesRequest)(nil),           // 59: hizo.v1.ListIdentitiesRequest
-	(*ListIdentitiesResponse)(nil),          // 60: hizo.v1.ListIdentitiesResponse
-	(*DisableRequest)(nil),                  // 61: hizo.v1.DisableRequest
-	(*RoleRequest)(nil),                     // 62: hizo.v1.RoleRequest
-	(*RoleBinding)(nil),                     // 63: hizo.v1.RoleBinding
-	(*RoleResponse)(nil),                    // 64: hizo.v1.RoleResponse
-	(*ListRolesRequest)(nil),                // 65: hizo.v1.ListRolesRequest
-	(*ListRolesResponse)(nil),               // 66: hizo.v1.ListRolesResponse
-	(*CreateWorkloadRequest)(nil),           // 67: hizo.v1.CreateWorkloadRequest
-	(*CreateSecretIDRequest)(nil),           // 68: hizo.v1.CreateSecretIDRequest
-	(*CreateSecretIDResponse)(nil),          // 69: hizo.v1.CreateSecretIDResponse
-	(*IssueCertificateRequest)(nil),         // 70: hizo.v1.IssueCertificateRequest
-	(*IssueCertificateResponse)(nil),        // 71: hizo.v1.IssueCertificateResponse
-	(*RevokeTokensRequest)(nil),             // 72: hizo.v1.RevokeTokensRequest
-	(*RevokeTokensResponse)(nil),            // 73: hizo.v1.RevokeTokensResponse
-	(*PutPolicyRequest)(nil),                // 74: hizo.v1.PutPolicyRequest
-	(*Policy)(nil),                          // 75: hizo.v1.Policy
-	(*ListPoliciesRequest)(nil),             // 76: hizo.v1.ListPoliciesRequest
-	(*ListPoliciesResponse)(nil),            // 77: hizo.v1.ListPoliciesResponse
-	(*GetPolicyRequest)(nil),                // 78: hizo.v1.GetPolicyRequest
-	(*DeletePolicyRequest)(nil),             // 79: hizo.v1.DeletePolicyRequest
-	(*DeletePolicyResponse)(nil),            // 80: hizo.v1.DeletePolicyResponse
-	(*ExplainRequest)(nil),                  // 81: hizo.v1.ExplainRequest
-	(*GetPermissionsRequest)(nil),           // 82: hizo.v1.GetPermissionsRequest
-	(*GetPermissionsResponse)(nil),          // 83: hizo.v1.GetPermissionsResponse
-	(*ExplainResponse)(nil),                 // 84: hizo.v1.ExplainResponse
-	(*AuditRecord)(nil),                     // 85: hizo.v1.AuditRecord
-	(*TailRequest)(nil),                     // 86: hizo.v1.TailRequest
-	(*SearchRequest)(nil),                   // 87: hizo.v1.SearchRequest
-	(*SearchResponse)(nil),                  // 88: hizo.v1.SearchResponse
-	(*AuditGap)(nil),                        // 89: hizo.v1.AuditGap
-	(*WhoRequest)(nil),                      // 90: hizo.v1.WhoRequest
-	(*WhoResponse)(nil),                     // 91: hizo.v1.WhoResponse
-	(*Release)(nil),                         // 92: hizo.v1.Release
-	(*WhatRequest)(nil),                     // 93: hizo.v1.WhatRequest
-	(*WhatResponse)(nil),                    // 94: hizo.v1.WhatResponse
-	(*ReceivedValue)(nil),                   // 95: hizo.v1.ReceivedValue
-	(*ExportRequest)(nil),                   // 96: hizo.v1.ExportRequest
-	(*ExportChunk)(nil),                     // 97: hizo.v1.ExportChunk
-	(*ProveRequest)(nil),                    // 98: hizo.v1.ProveRequest
-	(*ProveResponse)(nil),                   // 99: hizo.v1.ProveResponse
-	(*CheckpointRequest)(nil),               // 100: hizo.v1.CheckpointRequest
-	(*CheckpointResponse)(nil),              // 101: hizo.v1.CheckpointResponse
-	(*InitRequest)(nil),                     // 102: hizo.v1.InitRequest
-	(*InitResponse)(nil),                    // 103: hizo.v1.InitResponse
-	(*StatusRequest)(nil),                   // 104: hizo.v1.StatusRequest
-	(*StatusResponse)(nil),                  // 105: hizo.v1.StatusResponse
-	(*MembersRequest)(nil),                  // 106: hizo.v1.MembersRequest
-	(*MembersResponse)(nil),                 // 107: hizo.v1.MembersResponse
-	(*Member)(nil),                          // 108: hizo.v1.Member
-	(*PromoteRequest)(nil),                  // 109: hizo.v1.PromoteRequest
-	(*DemoteRequest)(nil),                   // 110: hizo.v1.DemoteRequest
-	(*AttestRequest)(nil),                   // 111: hizo.v1.AttestRequest
-	(*AttestResponse)(nil),                  // 112: hizo.v1.AttestResponse
-	(*TransferLeaderRequest)(nil),           // 113: hizo.v1.TransferLeaderRequest
-	(*TransferLeaderResponse)(nil),          // 114: hizo.v1.TransferLeaderResponse
-	(*CorrectTimeRequest)(nil),              // 115: hizo.v1.CorrectTimeRequest
-	(*CorrectTimeResponse)(nil),             // 116: hizo.v1.CorrectTimeResponse
-	(*GetMembershipRequest)(nil),            // 117: hizo.v1.GetMembershipRequest
-	(*MembershipSettings)(nil),              // 118: hizo.v1.MembershipSettings
-	(*SetMembershipRequest)(nil),            // 119: hizo.v1.SetMembershipRequest
-	(*UnsealRequest)(nil),                   // 120: hizo.v1.UnsealRequest
-	(*UnsealResponse)(nil),                  // 121: hizo.v1.UnsealResponse
-	(*ApproveAccessRequest)(nil),            // 122: hizo.v1.ApproveAccessRequest
-	(*ApproveAccessResponse)(nil),           // 123: hizo.v1.ApproveAccessResponse
-	(*SealRequest)(nil),                     // 124: hizo.v1.SealRequest
-	(*SealResponse)(nil),                    // 125: hizo.v1.SealResponse
-	(*JoinTokenRequest)(nil),                // 126: hizo.v1.JoinTokenRequest
-	(*JoinTokenResponse)(nil),               // 127: hizo.v1.JoinTokenResponse
-	(*ApproveRequest)(nil),                  // 128: hizo.v1.ApproveRequest
-	(*QuarantineRequest)(nil),               // 129: hizo.v1.QuarantineRequest
-	(*RemoveRequest)(nil),                   // 130: hizo.v1.RemoveRequest
-	(*RemoveResponse)(nil),                  // 131: hizo.v1.RemoveResponse
-	nil,                                     // 132: hizo.v1.WhoAmIResponse.ClaimsEntry
-	nil,                                     // 133: hizo.v1.PutRequest.FieldsEntry
-	nil,                                     // 134: hizo.v1.PutRequest.TextEntry
-	nil,                                     // 135: hizo.v1.UpdateRequest.SetEntry
-	nil,                                     // 136: hizo.v1.UpdateRequest.TextEntry
-	(*FieldsRequest_Ref)(nil),               // 137: hizo.v1.FieldsRequest.Ref
-	(*FieldsResponse_Field)(nil),            // 138: hizo.v1.FieldsResponse.Field
-	nil,                                     // 139: hizo.v1.RevealResponse.FieldsEntry
-	nil,                                     // 140: hizo.v1.RevealResponse.TextEntry
-	(*InjectRequest_Ref)(nil),               // 141: hizo.v1.InjectRequest.Ref
-	(*InjectRequest_EncryptedVariable)(nil), // 142: hizo.v1.InjectRequest.EncryptedVariable
-	(*InjectRequest_Whole)(nil),             // 143: hizo.v1.InjectRequest.Whole
-	(*InjectResponse_Value)(nil),            // 144: hizo.v1.InjectResponse.Value
-	(*InjectResponse_Variable)(nil),         // 145: hizo.v1.InjectResponse.Variable
-	(*InjectResponse_Whole)(nil),            // 146: hizo.v1.InjectResponse.Whole
-	nil,                                     // 147: hizo.v1.InjectResponse.Whole.SealedEntry
-	(*ListInjectableResponse_Secret)(nil),   // 148: hizo.v1.ListInjectableResponse.Secret
-	(*ListSecretsResponse_Item)(nil),        // 149: hizo.v1.ListSecretsResponse.Item
-	(*VersionsResponse_Item)(nil),           // 150: hizo.v1.VersionsResponse.Item
-	nil,                                     // 151: hizo.v1.SecretMetadata.CustomEntry
-	nil,                                     // 152: hizo.v1.PutMetadataRequest.CustomEntry
-	(*GetIdentityResponse_Credential)(nil),  // 153: hizo.v1.GetIdentityResponse.Credential
-	(*GetIdentityResponse_Consumer)(nil),    // 154: hizo.v1.GetIdentityResponse.Consumer
-	(*GetPermissionsResponse_Item)(nil),     // 155: hizo.v1.GetPermissionsResponse.Item
-	nil,                                     // 156: hizo.v1.AuditRecord.ClaimsEntry
-	(*GetOverviewResponse_Item)(nil),        // 157: hizo.v1.GetOverviewResponse.Item
-	(*WhoCanRequest)(nil),                   // 158: hizo.v1.WhoCanRequest
-	(*WhoCanResponse)(nil),                  // 159: hizo.v1.WhoCanResponse
+	(*DeleteVaultRequest)(nil),              // 13: hizo.v1.DeleteVaultRequest
+	(*DeleteVaultResponse)(nil),             // 14: hizo.v1.DeleteVaultResponse
+	(*Vault)(nil),                           // 15: hizo.v1.Vault
+	(*QuotaUsage)(nil),                      // 16: hizo.v1.QuotaUsage
+	(*DelegateRequest)(nil),                 // 17: hizo.v1.DelegateRequest
+	(*DelegateResponse)(nil),                // 18: hizo.v1.DelegateResponse
+	(*ShareRequest)(nil),                    // 19: hizo.v1.ShareRequest
+	(*Share)(nil),                           // 20: hizo.v1.Share
+	(*RemoveShareResponse)(nil),             // 21: hizo.v1.RemoveShareResponse
+	(*ListSharesRequest)(nil),               // 22: hizo.v1.ListSharesRequest
+	(*ListSharesResponse)(nil),              // 23: hizo.v1.ListSharesResponse
+	(*ListVaultsRequest)(nil),               // 24: hizo.v1.ListVaultsRequest
+	(*ListVaultsResponse)(nil),              // 25: hizo.v1.ListVaultsResponse
+	(*PutRequest)(nil),                      // 26: hizo.v1.PutRequest
+	(*UpdateRequest)(nil),                   // 27: hizo.v1.UpdateRequest
+	(*FieldsRequest)(nil),                   // 28: hizo.v1.FieldsRequest
+	(*FieldsResponse)(nil),                  // 29: hizo.v1.FieldsResponse
+	(*PutResponse)(nil),                     // 30: hizo.v1.PutResponse
+	(*RevealRequest)(nil),                   // 31: hizo.v1.RevealRequest
+	(*RevealResponse)(nil),                  // 32: hizo.v1.RevealResponse
+	(*InjectRequest)(nil),                   // 33: hizo.v1.InjectRequest
+	(*InjectResponse)(nil),                  // 34: hizo.v1.InjectResponse
+	(*StartRequest)(nil),                    // 35: hizo.v1.StartRequest
+	(*StartResponse)(nil),                   // 36: hizo.v1.StartResponse
+	(*ListInjectableRequest)(nil),           // 37: hizo.v1.ListInjectableRequest
+	(*ListInjectableResponse)(nil),          // 38: hizo.v1.ListInjectableResponse
+	(*ListSecretsRequest)(nil),              // 39: hizo.v1.ListSecretsRequest
+	(*ListSecretsResponse)(nil),             // 40: hizo.v1.ListSecretsResponse
+	(*VersionsRequest)(nil),                 // 41: hizo.v1.VersionsRequest
+	(*VersionsResponse)(nil),                // 42: hizo.v1.VersionsResponse
+	(*ChangeVersionsRequest)(nil),           // 43: hizo.v1.ChangeVersionsRequest
+	(*PurgeRequest)(nil),                    // 44: hizo.v1.PurgeRequest
+	(*PurgeResponse)(nil),                   // 45: hizo.v1.PurgeResponse
+	(*SecretMetadata)(nil),                  // 46: hizo.v1.SecretMetadata
+	(*PutMetadataRequest)(nil),              // 47: hizo.v1.PutMetadataRequest
+	(*PutMetadataResponse)(nil),             // 48: hizo.v1.PutMetadataResponse
+	(*ChangeVersionsResponse)(nil),          // 49: hizo.v1.ChangeVersionsResponse
+	(*GetIdentityRequest)(nil),              // 50: hizo.v1.GetIdentityRequest
+	(*GetIdentityResponse)(nil),             // 51: hizo.v1.GetIdentityResponse
+	(*StopIdentityRequest)(nil),             // 52: hizo.v1.StopIdentityRequest
+	(*ListGrantsRequest)(nil),               // 53: hizo.v1.ListGrantsRequest
+	(*Grant)(nil),                           // 54: hizo.v1.Grant
+	(*ListGrantsResponse)(nil),              // 55: hizo.v1.ListGrantsResponse
+	(*RevokeGrantRequest)(nil),              // 56: hizo.v1.RevokeGrantRequest
+	(*RevokeGrantResponse)(nil),             // 57: hizo.v1.RevokeGrantResponse
+	(*CreateUserRequest)(nil),               // 58: hizo.v1.CreateUserRequest
+	(*SetPasswordRequest)(nil),              // 59: hizo.v1.SetPasswordRequest
+	(*Identity)(nil),                        // 60: hizo.v1.Identity
+	(*ListIdentitiesRequest)(nil),           // 61: hizo.v1.ListIdentitiesRequest
+	(*ListIdentitiesResponse)(nil),          // 62: hizo.v1.ListIdentitiesResponse
+	(*DisableRequest)(nil),                  // 63: hizo.v1.DisableRequest
+	(*RoleRequest)(nil),                     // 64: hizo.v1.RoleRequest
+	(*RoleBinding)(nil),                     // 65: hizo.v1.RoleBinding
+	(*RoleResponse)(nil),                    // 66: hizo.v1.RoleResponse
+	(*ListRolesRequest)(nil),                // 67: hizo.v1.ListRolesRequest
+	(*ListRolesResponse)(nil),               // 68: hizo.v1.ListRolesResponse
+	(*CreateWorkloadRequest)(nil),           // 69: hizo.v1.CreateWorkloadRequest
+	(*CreateSecretIDRequest)(nil),           // 70: hizo.v1.CreateSecretIDRequest
+	(*CreateSecretIDResponse)(nil),          // 71: hizo.v1.CreateSecretIDResponse
+	(*IssueCertificateRequest)(nil),         // 72: hizo.v1.IssueCertificateRequest
+	(*IssueCertificateResponse)(nil),        // 73: hizo.v1.IssueCertificateResponse
+	(*RevokeTokensRequest)(nil),             // 74: hizo.v1.RevokeTokensRequest
+	(*RevokeTokensResponse)(nil),            // 75: hizo.v1.RevokeTokensResponse
+	(*PutPolicyRequest)(nil),                // 76: hizo.v1.PutPolicyRequest
+	(*Policy)(nil),                          // 77: hizo.v1.Policy
+	(*ListPoliciesRequest)(nil),             // 78: hizo.v1.ListPoliciesRequest
+	(*ListPoliciesResponse)(nil),            // 79: hizo.v1.ListPoliciesResponse
+	(*GetPolicyRequest)(nil),                // 80: hizo.v1.GetPolicyRequest
+	(*DeletePolicyRequest)(nil),             // 81: hizo.v1.DeletePolicyRequest
+	(*DeletePolicyResponse)(nil),            // 82: hizo.v1.DeletePolicyResponse
+	(*ExplainRequest)(nil),                  // 83: hizo.v1.ExplainRequest
+	(*GetPermissionsRequest)(nil),           // 84: hizo.v1.GetPermissionsRequest
+	(*GetPermissionsResponse)(nil),          // 85: hizo.v1.GetPermissionsResponse
+	(*ExplainResponse)(nil),                 // 86: hizo.v1.ExplainResponse
+	(*AuditRecord)(nil),                     // 87: hizo.v1.AuditRecord
+	(*TailRequest)(nil),                     // 88: hizo.v1.TailRequest
+	(*SearchRequest)(nil),                   // 89: hizo.v1.SearchRequest
+	(*SearchResponse)(nil),                  // 90: hizo.v1.SearchResponse
+	(*AuditGap)(nil),                        // 91: hizo.v1.AuditGap
+	(*WhoRequest)(nil),                      // 92: hizo.v1.WhoRequest
+	(*WhoResponse)(nil),                     // 93: hizo.v1.WhoResponse
+	(*Release)(nil),                         // 94: hizo.v1.Release
+	(*WhatRequest)(nil),                     // 95: hizo.v1.WhatRequest
+	(*WhatResponse)(nil),                    // 96: hizo.v1.WhatResponse
+	(*ReceivedValue)(nil),                   // 97: hizo.v1.ReceivedValue
+	(*ExportRequest)(nil),                   // 98: hizo.v1.ExportRequest
+	(*ExportChunk)(nil),                     // 99: hizo.v1.ExportChunk
+	(*ProveRequest)(nil),                    // 100: hizo.v1.ProveRequest
+	(*ProveResponse)(nil),                   // 101: hizo.v1.ProveResponse
+	(*CheckpointRequest)(nil),               // 102: hizo.v1.CheckpointRequest
+	(*CheckpointResponse)(nil),              // 103: hizo.v1.CheckpointResponse
+	(*InitRequest)(nil),                     // 104: hizo.v1.InitRequest
+	(*InitResponse)(nil),                    // 105: hizo.v1.InitResponse
+	(*StatusRequest)(nil),                   // 106: hizo.v1.StatusRequest
+	(*StatusResponse)(nil),                  // 107: hizo.v1.StatusResponse
+	(*MembersRequest)(nil),                  // 108: hizo.v1.MembersRequest
+	(*MembersResponse)(nil),                 // 109: hizo.v1.MembersResponse
+	(*Member)(nil),                          // 110: hizo.v1.Member
+	(*PromoteRequest)(nil),                  // 111: hizo.v1.PromoteRequest
+	(*DemoteRequest)(nil),                   // 112: hizo.v1.DemoteRequest
+	(*AttestRequest)(nil),                   // 113: hizo.v1.AttestRequest
+	(*AttestResponse)(nil),                  // 114: hizo.v1.AttestResponse
+	(*TransferLeaderRequest)(nil),           // 115: hizo.v1.TransferLeaderRequest
+	(*TransferLeaderResponse)(nil),          // 116: hizo.v1.TransferLeaderResponse
+	(*CorrectTimeRequest)(nil),              // 117: hizo.v1.CorrectTimeRequest
+	(*CorrectTimeResponse)(nil),             // 118: hizo.v1.CorrectTimeResponse
+	(*GetMembershipRequest)(nil),            // 119: hizo.v1.GetMembershipRequest
+	(*MembershipSettings)(nil),              // 120: hizo.v1.MembershipSettings
+	(*SetMembershipRequest)(nil),            // 121: hizo.v1.SetMembershipRequest
+	(*UnsealRequest)(nil),                   // 122: hizo.v1.UnsealRequest
+	(*UnsealResponse)(nil),                  // 123: hizo.v1.UnsealResponse
+	(*ApproveAccessRequest)(nil),            // 124: hizo.v1.ApproveAccessRequest
+	(*ApproveAccessResponse)(nil),           // 125: hizo.v1.ApproveAccessResponse
+	(*SealRequest)(nil),                     // 126: hizo.v1.SealRequest
+	(*SealResponse)(nil),                    // 127: hizo.v1.SealResponse
+	(*JoinTokenRequest)(nil),                // 128: hizo.v1.JoinTokenRequest
+	(*JoinTokenResponse)(nil),               // 129: hizo.v1.JoinTokenResponse
+	(*ApproveRequest)(nil),                  // 130: hizo.v1.ApproveRequest
+	(*QuarantineRequest)(nil),               // 131: hizo.v1.QuarantineRequest
+	(*RemoveRequest)(nil),                   // 132: hizo.v1.RemoveRequest
+	(*RemoveResponse)(nil),                  // 133: hizo.v1.RemoveResponse
+	nil,                                     // 134: hizo.v1.WhoAmIResponse.ClaimsEntry
+	nil,                                     // 135: hizo.v1.PutRequest.FieldsEntry
+	nil,                                     // 136: hizo.v1.PutRequest.TextEntry
+	nil,                                     // 137: hizo.v1.UpdateRequest.SetEntry
+	nil,                                     // 138: hizo.v1.UpdateRequest.TextEntry
+	(*FieldsRequest_Ref)(nil),               // 139: hizo.v1.FieldsRequest.Ref
+	(*FieldsResponse_Field)(nil),            // 140: hizo.v1.FieldsResponse.Field
+	nil,                                     // 141: hizo.v1.RevealResponse.FieldsEntry
+	nil,                                     // 142: hizo.v1.RevealResponse.TextEntry
+	(*InjectRequest_Ref)(nil),               // 143: hizo.v1.InjectRequest.Ref
+	(*InjectRequest_EncryptedVariable)(nil), // 144: hizo.v1.InjectRequest.EncryptedVariable
+	(*InjectRequest_Whole)(nil),             // 145: hizo.v1.InjectRequest.Whole
+	(*InjectResponse_Value)(nil),            // 146: hizo.v1.InjectResponse.Value
+	(*InjectResponse_Variable)(nil),         // 147: hizo.v1.InjectResponse.Variable
+	(*InjectResponse_Whole)(nil),            // 148: hizo.v1.InjectResponse.Whole
+	nil,                                     // 149: hizo.v1.InjectResponse.Whole.SealedEntry
+	(*ListInjectableResponse_Secret)(nil),   // 150: hizo.v1.ListInjectableResponse.Secret
+	(*ListSecretsResponse_Item)(nil),        // 151: hizo.v1.ListSecretsResponse.Item
+	(*VersionsResponse_Item)(nil),           // 152: hizo.v1.VersionsResponse.Item
+	nil,                                     // 153: hizo.v1.SecretMetadata.CustomEntry
+	nil,                                     // 154: hizo.v1.PutMetadataRequest.CustomEntry
+	(*GetIdentityResponse_Credential)(nil),  // 155: hizo.v1.GetIdentityResponse.Credential
+	(*GetIdentityResponse_Consumer)(nil),    // 156: hizo.v1.GetIdentityResponse.Consumer
+	(*GetPermissionsResponse_Item)(nil),     // 157: hizo.v1.GetPermissionsResponse.Item
+	nil,                                     // 158: hizo.v1.AuditRecord.ClaimsEntry
+	(*GetOverviewResponse_Item)(nil),        // 159: hizo.v1.GetOverviewResponse.Item
+	(*WhoCanRequest)(nil),                   // 160: hizo.v1.WhoCanRequest
+	(*WhoCanResponse)(nil),                  // 161: hizo.v1.WhoCanResponse
 }
 var file_hizov1_hizo_proto_depIdxs = []int32{
-	132, // 0: hizo.v1.WhoAmIResponse.claims:type_name -> hizo.v1.WhoAmIResponse.ClaimsEntry
-	63,  // 1: hizo.v1.WhoAmIResponse.vault_roles:type_name -> hizo.v1.RoleBinding
-	14,  // 2: hizo.v1.Vault.usage:type_name -> hizo.v1.QuotaUsage
-	13,  // 3: hizo.v1.DelegateResponse.vault:type_name -> hizo.v1.Vault
-	18,  // 4: hizo.v1.ListSharesResponse.shares:type_name -> hizo.v1.Share
-	13,  // 5: hizo.v1.ListVaultsResponse.vaults:type_name -> hizo.v1.Vault
-	133, // 6: hizo.v1.PutRequest.fields:type_name -> hizo.v1.PutRequest.FieldsEntry
-	134, // 7: hizo.v1.PutRequest.text:type_name -> hizo.v1.PutRequest.TextEntry
-	135, // 8: hizo.v1.UpdateRequest.set:type_name -> hizo.v1.UpdateRequest.SetEntry
-	136, // 9: hizo.v1.UpdateRequest.text:type_name -> hizo.v1.UpdateRequest.TextEntry
-	137, // 10: hizo.v1.FieldsRequest.refs:type_name -> hizo.v1.FieldsRequest.Ref
-	138, // 11: hizo.v1.FieldsResponse.fields:type_name -> hizo.v1.FieldsResponse.Field
-	139, // 12: hizo.v1.RevealResponse.fields:type_name -> hizo.v1.RevealResponse.FieldsEntry
-	140, // 13: hizo.v1.RevealResponse.text:type_name -> hizo.v1.RevealResponse.TextEntry
-	44,  // 14: hizo.v1.RevealResponse.metadata:type_name -> hizo.v1.SecretMetadata
-	141, // 15: hizo.v1.InjectRequest.refs:type_name -> hizo.v1.InjectRequest.Ref
-	142, // 16: hizo.v1.InjectRequest.encrypted:type_name -> hizo.v1.InjectRequest.EncryptedVariable
-	143, // 17: hizo.v1.InjectRequest.whole:type_name -> hizo.v1.InjectRequest.Whole
-	144, // 18: hizo.v1.InjectResponse.values:type_name -> hizo.v1.InjectResponse.Value
-	145, // 19: hizo.v1.InjectResponse.variables:type_name -> hizo.v1.InjectResponse.Variable
-	146, // 20: hizo.v1.InjectResponse.whole:type_name -> hizo.v1.InjectResponse.Whole
+	134, // 0: hizo.v1.WhoAmIResponse.claims:type_name -> hizo.v1.WhoAmIResponse.ClaimsEntry
+	65,  // 1: hizo.v1.WhoAmIResponse.vault_roles:type_name -> hizo.v1.RoleBinding
+	16,  // 2: hizo.v1.Vault.usage:type_name -> hizo.v1.QuotaUsage
+	15,  // 3: hizo.v1.DelegateResponse.vault:type_name -> hizo.v1.Vault
+	20,  // 4: hizo.v1.ListSharesResponse.shares:type_name -> hizo.v1.Share
+	15,  // 5: hizo.v1.ListVaultsResponse.vaults:type_name -> hizo.v1.Vault
+	135, // 6: hizo.v1.PutRequest.fields:type_name -> hizo.v1.PutRequest.FieldsEntry
+	136, // 7: hizo.v1.PutRequest.text:type_name -> hizo.v1.PutRequest.TextEntry
+	137, // 8: hizo.v1.UpdateRequest.set:type_name -> hizo.v1.UpdateRequest.SetEntry
+	138, // 9: hizo.v1.UpdateRequest.text:type_name -> hizo.v1.UpdateRequest.TextEntry
+	139, // 10: hizo.v1.FieldsRequest.refs:type_name -> hizo.v1.FieldsRequest.Ref
+	140, // 11: hizo.v1.FieldsResponse.fields:type_name -> hizo.v1.FieldsResponse.Field
+	141, // 12: hizo.v1.RevealResponse.fields:type_name -> hizo.v1.RevealResponse.FieldsEntry
+	142, // 13: hizo.v1.RevealResponse.text:type_name -> hizo.v1.RevealResponse.TextEntry
+	46,  // 14: hizo.v1.RevealResponse.metadata:type_name -> hizo.v1.SecretMetadata
+	143, // 15: hizo.v1.InjectRequest.refs:type_name -> hizo.v1.InjectRequest.Ref
+	144, // 16: hizo.v1.InjectRequest.encrypted:type_name -> hizo.v1.InjectRequest.EncryptedVariable
+	145, // 17: hizo.v1.InjectRequest.whole:type_name -> hizo.v1.InjectRequest.Whole
+	146, // 18: hizo.v1.InjectResponse.values:type_name -> hizo.v1.InjectResponse.Value
+	147, // 19: hizo.v1.InjectResponse.variables:type_name -> hizo.v1.InjectResponse.Variable
+	148, // 20: hizo.v1.InjectResponse.whole:type_name -> hizo.v1.InjectResponse.Whole
 	3,   // 21: hizo.v1.StartRequest.jwt:type_name -> hizo.v1.LoginTokenRequest
 	1,   // 22: hizo.v1.StartRequest.secret_id:type_name -> hizo.v1.LoginWorkloadRequest
 	2,   // 23: hizo.v1.StartRequest.certificate:type_name -> hizo.v1.LoginCertificateRequest
 	4,   // 24: hizo.v1.StartRequest.spiffe:type_name -> hizo.v1.LoginSPIFFERequest
-	31,  // 25: hizo.v1.StartRequest.inject:type_name -> hizo.v1.InjectRequest
-	32,  // 26: hizo.v1.StartResponse.inject:type_name -> hizo.v1.InjectResponse
+	33,  // 25: hizo.v1.StartRequest.inject:type_name -> hizo.v1.InjectRequest
+	34,  // 26: hizo.v1.StartResponse.inject:type_name -> hizo.v1.InjectResponse
 	6,   // 27: hizo.v1.StartResponse.login:type_name -> hizo.v1.LoginResponse
-	148, // 28: hizo.v1.ListInjectableResponse.secrets:type_name -> hizo.v1.ListInjectableResponse.Secret
-	149, // 29: hizo.v1.ListSecretsResponse.items:type_name -> hizo.v1.ListSecretsResponse.Item
-	150, // 30: hizo.v1.VersionsResponse.items:type_name -> hizo.v1.VersionsResponse.Item
-	44,  // 31: hizo.v1.VersionsResponse.metadata:type_name -> hizo.v1.SecretMetadata
-	151, // 32: hizo.v1.SecretMetadata.custom:type_name -> hizo.v1.SecretMetadata.CustomEntry
-	152, // 33: hizo.v1.PutMetadataRequest.custom:type_name -> hizo.v1.PutMetadataRequest.CustomEntry
-	58,  // 34: hizo.v1.GetIdentityResponse.identity:type_name -> hizo.v1.Identity
-	153, // 35: hizo.v1.GetIdentityResponse.credentials:type_name -> hizo.v1.GetIdentityResponse.Credential
-	154, // 36: hizo.v1.GetIdentityResponse.consumers:type_name -> hizo.v1.GetIdentityResponse.Consumer
-	52,  // 37: hizo.v1.ListGrantsResponse.grants:type_name -> hizo.v1.Grant
-	63,  // 38: hizo.v1.Identity.vault_roles:type_name -> hizo.v1.RoleBinding
-	58,  // 39: hizo.v1.ListIdentitiesResponse.identities:type_name -> hizo.v1.Identity
-	63,  // 40: hizo.v1.ListRolesResponse.bindings:type_name -> hizo.v1.RoleBinding
-	75,  // 41: hizo.v1.ListPoliciesResponse.policies:type_name -> hizo.v1.Policy
-	155, // 42: hizo.v1.GetPermissionsResponse.items:type_name -> hizo.v1.GetPermissionsResponse.Item
-	156, // 43: hizo.v1.AuditRecord.claims:type_name -> hizo.v1.AuditRecord.ClaimsEntry
-	85,  // 44: hizo.v1.SearchResponse.records:type_name -> hizo.v1.AuditRecord
-	89,  // 45: hizo.v1.SearchResponse.gap:type_name -> hizo.v1.AuditGap
-	92,  // 46: hizo.v1.WhoResponse.releases:type_name -> hizo.v1.Release
-	89,  // 47: hizo.v1.WhoResponse.gap:type_name -> hizo.v1.AuditGap
-	95,  // 48: hizo.v1.WhatResponse.values:type_name -> hizo.v1.ReceivedValue
-	89,  // 49: hizo.v1.WhatResponse.gap:type_name -> hizo.v1.AuditGap
-	92,  // 50: hizo.v1.ReceivedValue.last:type_name -> hizo.v1.Release
-	85,  // 51: hizo.v1.ProveResponse.record:type_name -> hizo.v1.AuditRecord
-	157, // 52: hizo.v1.StatusResponse.problems:type_name -> hizo.v1.GetOverviewResponse.Item
-	108, // 53: hizo.v1.MembersResponse.members:type_name -> hizo.v1.Member
-	147, // 54: hizo.v1.InjectResponse.Whole.sealed:type_name -> hizo.v1.InjectResponse.Whole.SealedEntry
-	40,  // 55: hizo.v1.InjectResponse.Whole.versions:type_name -> hizo.v1.VersionsResponse
-	44,  // 56: hizo.v1.InjectResponse.Whole.metadata:type_name -> hizo.v1.SecretMetadata
+	150, // 28: hizo.v1.ListInjectableResponse.secrets:type_name -> hizo.v1.ListInjectableResponse.Secret
+	151, // 29: hizo.v1.ListSecretsResponse.items:type_name -> hizo.v1.ListSecretsResponse.Item
+	152, // 30: hizo.v1.VersionsResponse.items:type_name -> hizo.v1.VersionsResponse.Item
+	46,  // 31: hizo.v1.VersionsResponse.metadata:type_name -> hizo.v1.SecretMetadata
+	153, // 32: hizo.v1.SecretMetadata.custom:type_name -> hizo.v1.SecretMetadata.CustomEntry
+	154, // 33: hizo.v1.PutMetadataRequest.custom:type_name -> hizo.v1.PutMetadataRequest.CustomEntry
+	60,  // 34: hizo.v1.GetIdentityResponse.identity:type_name -> hizo.v1.Identity
+	155, // 35: hizo.v1.GetIdentityResponse.credentials:type_name -> hizo.v1.GetIdentityResponse.Credential
+	156, // 36: hizo.v1.GetIdentityResponse.consumers:type_name -> hizo.v1.GetIdentityResponse.Consumer
+	54,  // 37: hizo.v1.ListGrantsResponse.grants:type_name -> hizo.v1.Grant
+	65,  // 38: hizo.v1.Identity.vault_roles:type_name -> hizo.v1.RoleBinding
+	60,  // 39: hizo.v1.ListIdentitiesResponse.identities:type_name -> hizo.v1.Identity
+	65,  // 40: hizo.v1.ListRolesResponse.bindings:type_name -> hizo.v1.RoleBinding
+	77,  // 41: hizo.v1.ListPoliciesResponse.policies:type_name -> hizo.v1.Policy
+	157, // 42: hizo.v1.GetPermissionsResponse.items:type_name -> hizo.v1.GetPermissionsResponse.Item
+	158, // 43: hizo.v1.AuditRecord.claims:type_name -> hizo.v1.AuditRecord.ClaimsEntry
+	87,  // 44: hizo.v1.SearchResponse.records:type_name -> hizo.v1.AuditRecord
+	91,  // 45: hizo.v1.SearchResponse.gap:type_name -> hizo.v1.AuditGap
+	94,  // 46: hizo.v1.WhoResponse.releases:type_name -> hizo.v1.Release
+	91,  // 47: hizo.v1.WhoResponse.gap:type_name -> hizo.v1.AuditGap
+	97,  // 48: hizo.v1.WhatResponse.values:type_name -> hizo.v1.ReceivedValue
+	91,  // 49: hizo.v1.WhatResponse.gap:type_name -> hizo.v1.AuditGap
+	94,  // 50: hizo.v1.ReceivedValue.last:type_name -> hizo.v1.Release
+	87,  // 51: hizo.v1.ProveResponse.record:type_name -> hizo.v1.AuditRecord
+	159, // 52: hizo.v1.StatusResponse.problems:type_name -> hizo.v1.GetOverviewResponse.Item
+	110, // 53: hizo.v1.MembersResponse.members:type_name -> hizo.v1.Member
+	149, // 54: hizo.v1.InjectResponse.Whole.sealed:type_name -> hizo.v1.InjectResponse.Whole.SealedEntry
+	42,  // 55: hizo.v1.InjectResponse.Whole.versions:type_name -> hizo.v1.VersionsResponse
+	46,  // 56: hizo.v1.InjectResponse.Whole.metadata:type_name -> hizo.v1.SecretMetadata
 	0,   // 57: hizo.v1.AuthService.Login:input_type -> hizo.v1.LoginRequest
 	1,   // 58: hizo.v1.AuthService.LoginWorkload:input_type -> hizo.v1.LoginWorkloadRequest
 	2,   // 59: hizo.v1.AuthService.LoginCertificate:input_type -> hizo.v1.LoginCertificateRequest
@@ -10656,152 +10742,154 @@ var file_hizov1_hizo_proto_depIdxs = []int32{
 	9,   // 64: hizo.v1.AuthService.Renew:input_type -> hizo.v1.RenewRequest
 	10,  // 65: hizo.v1.AuthService.WhoAmI:input_type -> hizo.v1.WhoAmIRequest
 	12,  // 66: hizo.v1.VaultService.CreateVault:input_type -> hizo.v1.CreateVaultRequest
-	22,  // 67: hizo.v1.VaultService.ListVaults:input_type -> hizo.v1.ListVaultsRequest
-	15,  // 68: hizo.v1.VaultService.Delegate:input_type -> hizo.v1.DelegateRequest
-	17,  // 69: hizo.v1.VaultService.AddShare:input_type -> hizo.v1.ShareRequest
-	17,  // 70: hizo.v1.VaultService.RemoveShare:input_type -> hizo.v1.ShareRequest
-	20,  // 71: hizo.v1.VaultService.ListShares:input_type -> hizo.v1.ListSharesRequest
-	24,  // 72: hizo.v1.SecretService.Put:input_type -> hizo.v1.PutRequest
-	25,  // 73: hizo.v1.SecretService.Update:input_type -> hizo.v1.UpdateRequest
-	26,  // 74: hizo.v1.SecretService.Fields:input_type -> hizo.v1.FieldsRequest
-	29,  // 75: hizo.v1.SecretService.Reveal:input_type -> hizo.v1.RevealRequest
-	31,  // 76: hizo.v1.SecretService.Inject:input_type -> hizo.v1.InjectRequest
-	33,  // 77: hizo.v1.SecretService.Start:input_type -> hizo.v1.StartRequest
-	35,  // 78: hizo.v1.SecretService.ListInjectable:input_type -> hizo.v1.ListInjectableRequest
-	37,  // 79: hizo.v1.SecretService.List:input_type -> hizo.v1.ListSecretsRequest
-	39,  // 80: hizo.v1.SecretService.Versions:input_type -> hizo.v1.VersionsRequest
-	41,  // 81: hizo.v1.SecretService.Delete:input_type -> hizo.v1.ChangeVersionsRequest
-	41,  // 82: hizo.v1.SecretService.Undelete:input_type -> hizo.v1.ChangeVersionsRequest
-	41,  // 83: hizo.v1.SecretService.Destroy:input_type -> hizo.v1.ChangeVersionsRequest
-	42,  // 84: hizo.v1.SecretService.Purge:input_type -> hizo.v1.PurgeRequest
-	45,  // 85: hizo.v1.SecretService.PutMetadata:input_type -> hizo.v1.PutMetadataRequest
-	56,  // 86: hizo.v1.IdentityService.CreateUser:input_type -> hizo.v1.CreateUserRequest
-	59,  // 87: hizo.v1.IdentityService.ListUsers:input_type -> hizo.v1.ListIdentitiesRequest
-	61,  // 88: hizo.v1.IdentityService.DisableUser:input_type -> hizo.v1.DisableRequest
-	57,  // 89: hizo.v1.IdentityService.SetPassword:input_type -> hizo.v1.SetPasswordRequest
-	62,  // 90: hizo.v1.IdentityService.GrantRole:input_type -> hizo.v1.RoleRequest
-	62,  // 91: hizo.v1.IdentityService.RevokeRole:input_type -> hizo.v1.RoleRequest
-	65,  // 92: hizo.v1.IdentityService.ListRoles:input_type -> hizo.v1.ListRolesRequest
-	67,  // 93: hizo.v1.IdentityService.CreateWorkload:input_type -> hizo.v1.CreateWorkloadRequest
-	59,  // 94: hizo.v1.IdentityService.ListWorkloads:input_type -> hizo.v1.ListIdentitiesRequest
-	61,  // 95: hizo.v1.IdentityService.DisableWorkload:input_type -> hizo.v1.DisableRequest
-	68,  // 96: hizo.v1.IdentityService.CreateSecretID:input_type -> hizo.v1.CreateSecretIDRequest
-	70,  // 97: hizo.v1.IdentityService.IssueCertificate:input_type -> hizo.v1.IssueCertificateRequest
-	72,  // 98: hizo.v1.IdentityService.RevokeTokens:input_type -> hizo.v1.RevokeTokensRequest
-	51,  // 99: hizo.v1.IdentityService.ListGrants:input_type -> hizo.v1.ListGrantsRequest
-	54,  // 100: hizo.v1.IdentityService.RevokeGrant:input_type -> hizo.v1.RevokeGrantRequest
-	48,  // 101: hizo.v1.IdentityService.Get:input_type -> hizo.v1.GetIdentityRequest
-	50,  // 102: hizo.v1.IdentityService.Stop:input_type -> hizo.v1.StopIdentityRequest
-	74,  // 103: hizo.v1.PolicyService.PutPolicy:input_type -> hizo.v1.PutPolicyRequest
-	76,  // 104: hizo.v1.PolicyService.ListPolicies:input_type -> hizo.v1.ListPoliciesRequest
-	78,  // 105: hizo.v1.PolicyService.GetPolicy:input_type -> hizo.v1.GetPolicyRequest
-	79,  // 106: hizo.v1.PolicyService.DeletePolicy:input_type -> hizo.v1.DeletePolicyRequest
-	81,  // 107: hizo.v1.PolicyService.Explain:input_type -> hizo.v1.ExplainRequest
-	158, // 108: hizo.v1.PolicyService.Who:input_type -> hizo.v1.WhoCanRequest
-	82,  // 109: hizo.v1.PolicyService.GetPermissions:input_type -> hizo.v1.GetPermissionsRequest
-	86,  // 110: hizo.v1.AuditService.Tail:input_type -> hizo.v1.TailRequest
-	87,  // 111: hizo.v1.AuditService.Search:input_type -> hizo.v1.SearchRequest
-	90,  // 112: hizo.v1.AuditService.Who:input_type -> hizo.v1.WhoRequest
-	93,  // 113: hizo.v1.AuditService.What:input_type -> hizo.v1.WhatRequest
-	96,  // 114: hizo.v1.AuditService.Export:input_type -> hizo.v1.ExportRequest
-	98,  // 115: hizo.v1.AuditService.Prove:input_type -> hizo.v1.ProveRequest
-	100, // 116: hizo.v1.AuditService.LatestCheckpoint:input_type -> hizo.v1.CheckpointRequest
-	102, // 117: hizo.v1.ClusterService.Init:input_type -> hizo.v1.InitRequest
-	104, // 118: hizo.v1.ClusterService.Status:input_type -> hizo.v1.StatusRequest
-	106, // 119: hizo.v1.ClusterService.Members:input_type -> hizo.v1.MembersRequest
-	120, // 120: hizo.v1.ClusterService.Unseal:input_type -> hizo.v1.UnsealRequest
-	122, // 121: hizo.v1.ClusterService.ApproveAccess:input_type -> hizo.v1.ApproveAccessRequest
-	124, // 122: hizo.v1.ClusterService.Seal:input_type -> hizo.v1.SealRequest
-	126, // 123: hizo.v1.ClusterService.CreateJoinToken:input_type -> hizo.v1.JoinTokenRequest
-	111, // 124: hizo.v1.ClusterService.Attest:input_type -> hizo.v1.AttestRequest
-	128, // 125: hizo.v1.ClusterService.Approve:input_type -> hizo.v1.ApproveRequest
-	129, // 126: hizo.v1.ClusterService.Quarantine:input_type -> hizo.v1.QuarantineRequest
-	130, // 127: hizo.v1.ClusterService.Remove:input_type -> hizo.v1.RemoveRequest
-	109, // 128: hizo.v1.ClusterService.Promote:input_type -> hizo.v1.PromoteRequest
-	110, // 129: hizo.v1.ClusterService.Demote:input_type -> hizo.v1.DemoteRequest
-	113, // 130: hizo.v1.ClusterService.TransferLeader:input_type -> hizo.v1.TransferLeaderRequest
-	115, // 131: hizo.v1.ClusterService.CorrectTime:input_type -> hizo.v1.CorrectTimeRequest
-	117, // 132: hizo.v1.ClusterService.GetMembership:input_type -> hizo.v1.GetMembershipRequest
-	119, // 133: hizo.v1.ClusterService.SetMembership:input_type -> hizo.v1.SetMembershipRequest
-	6,   // 134: hizo.v1.AuthService.Login:output_type -> hizo.v1.LoginResponse
-	6,   // 135: hizo.v1.AuthService.LoginWorkload:output_type -> hizo.v1.LoginResponse
-	6,   // 136: hizo.v1.AuthService.LoginCertificate:output_type -> hizo.v1.LoginResponse
-	6,   // 137: hizo.v1.AuthService.LoginToken:output_type -> hizo.v1.LoginResponse
-	6,   // 138: hizo.v1.AuthService.LoginSPIFFE:output_type -> hizo.v1.LoginResponse
-	6,   // 139: hizo.v1.AuthService.Enroll:output_type -> hizo.v1.LoginResponse
-	8,   // 140: hizo.v1.AuthService.Logout:output_type -> hizo.v1.LogoutResponse
-	6,   // 141: hizo.v1.AuthService.Renew:output_type -> hizo.v1.LoginResponse
-	11,  // 142: hizo.v1.AuthService.WhoAmI:output_type -> hizo.v1.WhoAmIResponse
-	13,  // 143: hizo.v1.VaultService.CreateVault:output_type -> hizo.v1.Vault
-	23,  // 144: hizo.v1.VaultService.ListVaults:output_type -> hizo.v1.ListVaultsResponse
-	16,  // 145: hizo.v1.VaultService.Delegate:output_type -> hizo.v1.DelegateResponse
-	18,  // 146: hizo.v1.VaultService.AddShare:output_type -> hizo.v1.Share
-	19,  // 147: hizo.v1.VaultService.RemoveShare:output_type -> hizo.v1.RemoveShareResponse
-	21,  // 148: hizo.v1.VaultService.ListShares:output_type -> hizo.v1.ListSharesResponse
-	28,  // 149: hizo.v1.SecretService.Put:output_type -> hizo.v1.PutResponse
-	28,  // 150: hizo.v1.SecretService.Update:output_type -> hizo.v1.PutResponse
-	27,  // 151: hizo.v1.SecretService.Fields:output_type -> hizo.v1.FieldsResponse
-	30,  // 152: hizo.v1.SecretService.Reveal:output_type -> hizo.v1.RevealResponse
-	32,  // 153: hizo.v1.SecretService.Inject:output_type -> hizo.v1.InjectResponse
-	34,  // 154: hizo.v1.SecretService.Start:output_type -> hizo.v1.StartResponse
-	36,  // 155: hizo.v1.SecretService.ListInjectable:output_type -> hizo.v1.ListInjectableResponse
-	38,  // 156: hizo.v1.SecretService.List:output_type -> hizo.v1.ListSecretsResponse
-	40,  // 157: hizo.v1.SecretService.Versions:output_type -> hizo.v1.VersionsResponse
-	47,  // 158: hizo.v1.SecretService.Delete:output_type -> hizo.v1.ChangeVersionsResponse
-	47,  // 159: hizo.v1.SecretService.Undelete:output_type -> hizo.v1.ChangeVersionsResponse
-	47,  // 160: hizo.v1.SecretService.Destroy:output_type -> hizo.v1.ChangeVersionsResponse
-	43,  // 161: hizo.v1.SecretService.Purge:output_type -> hizo.v1.PurgeResponse
-	46,  // 162: hizo.v1.SecretService.PutMetadata:output_type -> hizo.v1.PutMetadataResponse
-	58,  // 163: hizo.v1.IdentityService.CreateUser:output_type -> hizo.v1.Identity
-	60,  // 164: hizo.v1.IdentityService.ListUsers:output_type -> hizo.v1.ListIdentitiesResponse
-	58,  // 165: hizo.v1.IdentityService.DisableUser:output_type -> hizo.v1.Identity
-	58,  // 166: hizo.v1.IdentityService.SetPassword:output_type -> hizo.v1.Identity
-	64,  // 167: hizo.v1.IdentityService.GrantRole:output_type -> hizo.v1.RoleResponse
-	64,  // 168: hizo.v1.IdentityService.RevokeRole:output_type -> hizo.v1.RoleResponse
-	66,  // 169: hizo.v1.IdentityService.ListRoles:output_type -> hizo.v1.ListRolesResponse
-	58,  // 170: hizo.v1.IdentityService.CreateWorkload:output_type -> hizo.v1.Identity
-	60,  // 171: hizo.v1.IdentityService.ListWorkloads:output_type -> hizo.v1.ListIdentitiesResponse
-	58,  // 172: hizo.v1.IdentityService.DisableWorkload:output_type -> hizo.v1.Identity
-	69,  // 173: hizo.v1.IdentityService.CreateSecretID:output_type -> hizo.v1.CreateSecretIDResponse
-	71,  // 174: hizo.v1.IdentityService.IssueCertificate:output_type -> hizo.v1.IssueCertificateResponse
-	73,  // 175: hizo.v1.IdentityService.RevokeTokens:output_type -> hizo.v1.RevokeTokensResponse
-	53,  // 176: hizo.v1.IdentityService.ListGrants:output_type -> hizo.v1.ListGrantsResponse
-	55,  // 177: hizo.v1.IdentityService.RevokeGrant:output_type -> hizo.v1.RevokeGrantResponse
-	49,  // 178: hizo.v1.IdentityService.Get:output_type -> hizo.v1.GetIdentityResponse
-	58,  // 179: hizo.v1.IdentityService.Stop:output_type -> hizo.v1.Identity
-	75,  // 180: hizo.v1.PolicyService.PutPolicy:output_type -> hizo.v1.Policy
-	77,  // 181: hizo.v1.PolicyService.ListPolicies:output_type -> hizo.v1.ListPoliciesResponse
-	75,  // 182: hizo.v1.PolicyService.GetPolicy:output_type -> hizo.v1.Policy
-	80,  // 183: hizo.v1.PolicyService.DeletePolicy:output_type -> hizo.v1.DeletePolicyResponse
-	84,  // 184: hizo.v1.PolicyService.Explain:output_type -> hizo.v1.ExplainResponse
-	159, // 185: hizo.v1.PolicyService.Who:output_type -> hizo.v1.WhoCanResponse
-	83,  // 186: hizo.v1.PolicyService.GetPermissions:output_type -> hizo.v1.GetPermissionsResponse
-	85,  // 187: hizo.v1.AuditService.Tail:output_type -> hizo.v1.AuditRecord
-	88,  // 188: hizo.v1.AuditService.Search:output_type -> hizo.v1.SearchResponse
-	91,  // 189: hizo.v1.AuditService.Who:output_type -> hizo.v1.WhoResponse
-	94,  // 190: hizo.v1.AuditService.What:output_type -> hizo.v1.WhatResponse
-	97,  // 191: hizo.v1.AuditService.Export:output_type -> hizo.v1.ExportChunk
-	99,  // 192: hizo.v1.AuditService.Prove:output_type -> hizo.v1.ProveResponse
-	101, // 193: hizo.v1.AuditService.LatestCheckpoint:output_type -> hizo.v1.CheckpointResponse
-	103, // 194: hizo.v1.ClusterService.Init:output_type -> hizo.v1.InitResponse
-	105, // 195: hizo.v1.ClusterService.Status:output_type -> hizo.v1.StatusResponse
-	107, // 196: hizo.v1.ClusterService.Members:output_type -> hizo.v1.MembersResponse
-	121, // 197: hizo.v1.ClusterService.Unseal:output_type -> hizo.v1.UnsealResponse
-	123, // 198: hizo.v1.ClusterService.ApproveAccess:output_type -> hizo.v1.ApproveAccessResponse
-	125, // 199: hizo.v1.ClusterService.Seal:output_type -> hizo.v1.SealResponse
-	127, // 200: hizo.v1.ClusterService.CreateJoinToken:output_type -> hizo.v1.JoinTokenResponse
-	112, // 201: hizo.v1.ClusterService.Attest:output_type -> hizo.v1.AttestResponse
-	108, // 202: hizo.v1.ClusterService.Approve:output_type -> hizo.v1.Member
-	108, // 203: hizo.v1.ClusterService.Quarantine:output_type -> hizo.v1.Member
-	131, // 204: hizo.v1.ClusterService.Remove:output_type -> hizo.v1.RemoveResponse
-	108, // 205: hizo.v1.ClusterService.Promote:output_type -> hizo.v1.Member
-	108, // 206: hizo.v1.ClusterService.Demote:output_type -> hizo.v1.Member
-	114, // 207: hizo.v1.ClusterService.TransferLeader:output_type -> hizo.v1.TransferLeaderResponse
-	116, // 208: hizo.v1.ClusterService.CorrectTime:output_type -> hizo.v1.CorrectTimeResponse
-	118, // 209: hizo.v1.ClusterService.GetMembership:output_type -> hizo.v1.MembershipSettings
-	118, // 210: hizo.v1.ClusterService.SetMembership:output_type -> hizo.v1.MembershipSettings
-	134, // [134:211] is the sub-list for method output_type
-	57,  // [57:134] is the sub-list for method input_type
+	13,  // 67: hizo.v1.VaultService.DeleteVault:input_type -> hizo.v1.DeleteVaultRequest
+	24,  // 68: hizo.v1.VaultService.ListVaults:input_type -> hizo.v1.ListVaultsRequest
+	17,  // 69: hizo.v1.VaultService.Delegate:input_type -> hizo.v1.DelegateRequest
+	19,  // 70: hizo.v1.VaultService.AddShare:input_type -> hizo.v1.ShareRequest
+	19,  // 71: hizo.v1.VaultService.RemoveShare:input_type -> hizo.v1.ShareRequest
+	22,  // 72: hizo.v1.VaultService.ListShares:input_type -> hizo.v1.ListSharesRequest
+	26,  // 73: hizo.v1.SecretService.Put:input_type -> hizo.v1.PutRequest
+	27,  // 74: hizo.v1.SecretService.Update:input_type -> hizo.v1.UpdateRequest
+	28,  // 75: hizo.v1.SecretService.Fields:input_type -> hizo.v1.FieldsRequest
+	31,  // 76: hizo.v1.SecretService.Reveal:input_type -> hizo.v1.RevealRequest
+	33,  // 77: hizo.v1.SecretService.Inject:input_type -> hizo.v1.InjectRequest
+	35,  // 78: hizo.v1.SecretService.Start:input_type -> hizo.v1.StartRequest
+	37,  // 79: hizo.v1.SecretService.ListInjectable:input_type -> hizo.v1.ListInjectableRequest
+	39,  // 80: hizo.v1.SecretService.List:input_type -> hizo.v1.ListSecretsRequest
+	41,  // 81: hizo.v1.SecretService.Versions:input_type -> hizo.v1.VersionsRequest
+	43,  // 82: hizo.v1.SecretService.Delete:input_type -> hizo.v1.ChangeVersionsRequest
+	43,  // 83: hizo.v1.SecretService.Undelete:input_type -> hizo.v1.ChangeVersionsRequest
+	43,  // 84: hizo.v1.SecretService.Destroy:input_type -> hizo.v1.ChangeVersionsRequest
+	44,  // 85: hizo.v1.SecretService.Purge:input_type -> hizo.v1.PurgeRequest
+	47,  // 86: hizo.v1.SecretService.PutMetadata:input_type -> hizo.v1.PutMetadataRequest
+	58,  // 87: hizo.v1.IdentityService.CreateUser:input_type -> hizo.v1.CreateUserRequest
+	61,  // 88: hizo.v1.IdentityService.ListUsers:input_type -> hizo.v1.ListIdentitiesRequest
+	63,  // 89: hizo.v1.IdentityService.DisableUser:input_type -> hizo.v1.DisableRequest
+	59,  // 90: hizo.v1.IdentityService.SetPassword:input_type -> hizo.v1.SetPasswordRequest
+	64,  // 91: hizo.v1.IdentityService.GrantRole:input_type -> hizo.v1.RoleRequest
+	64,  // 92: hizo.v1.IdentityService.RevokeRole:input_type -> hizo.v1.RoleRequest
+	67,  // 93: hizo.v1.IdentityService.ListRoles:input_type -> hizo.v1.ListRolesRequest
+	69,  // 94: hizo.v1.IdentityService.CreateWorkload:input_type -> hizo.v1.CreateWorkloadRequest
+	61,  // 95: hizo.v1.IdentityService.ListWorkloads:input_type -> hizo.v1.ListIdentitiesRequest
+	63,  // 96: hizo.v1.IdentityService.DisableWorkload:input_type -> hizo.v1.DisableRequest
+	70,  // 97: hizo.v1.IdentityService.CreateSecretID:input_type -> hizo.v1.CreateSecretIDRequest
+	72,  // 98: hizo.v1.IdentityService.IssueCertificate:input_type -> hizo.v1.IssueCertificateRequest
+	74,  // 99: hizo.v1.IdentityService.RevokeTokens:input_type -> hizo.v1.RevokeTokensRequest
+	53,  // 100: hizo.v1.IdentityService.ListGrants:input_type -> hizo.v1.ListGrantsRequest
+	56,  // 101: hizo.v1.IdentityService.RevokeGrant:input_type -> hizo.v1.RevokeGrantRequest
+	50,  // 102: hizo.v1.IdentityService.Get:input_type -> hizo.v1.GetIdentityRequest
+	52,  // 103: hizo.v1.IdentityService.Stop:input_type -> hizo.v1.StopIdentityRequest
+	76,  // 104: hizo.v1.PolicyService.PutPolicy:input_type -> hizo.v1.PutPolicyRequest
+	78,  // 105: hizo.v1.PolicyService.ListPolicies:input_type -> hizo.v1.ListPoliciesRequest
+	80,  // 106: hizo.v1.PolicyService.GetPolicy:input_type -> hizo.v1.GetPolicyRequest
+	81,  // 107: hizo.v1.PolicyService.DeletePolicy:input_type -> hizo.v1.DeletePolicyRequest
+	83,  // 108: hizo.v1.PolicyService.Explain:input_type -> hizo.v1.ExplainRequest
+	160, // 109: hizo.v1.PolicyService.Who:input_type -> hizo.v1.WhoCanRequest
+	84,  // 110: hizo.v1.PolicyService.GetPermissions:input_type -> hizo.v1.GetPermissionsRequest
+	88,  // 111: hizo.v1.AuditService.Tail:input_type -> hizo.v1.TailRequest
+	89,  // 112: hizo.v1.AuditService.Search:input_type -> hizo.v1.SearchRequest
+	92,  // 113: hizo.v1.AuditService.Who:input_type -> hizo.v1.WhoRequest
+	95,  // 114: hizo.v1.AuditService.What:input_type -> hizo.v1.WhatRequest
+	98,  // 115: hizo.v1.AuditService.Export:input_type -> hizo.v1.ExportRequest
+	100, // 116: hizo.v1.AuditService.Prove:input_type -> hizo.v1.ProveRequest
+	102, // 117: hizo.v1.AuditService.LatestCheckpoint:input_type -> hizo.v1.CheckpointRequest
+	104, // 118: hizo.v1.ClusterService.Init:input_type -> hizo.v1.InitRequest
+	106, // 119: hizo.v1.ClusterService.Status:input_type -> hizo.v1.StatusRequest
+	108, // 120: hizo.v1.ClusterService.Members:input_type -> hizo.v1.MembersRequest
+	122, // 121: hizo.v1.ClusterService.Unseal:input_type -> hizo.v1.UnsealRequest
+	124, // 122: hizo.v1.ClusterService.ApproveAccess:input_type -> hizo.v1.ApproveAccessRequest
+	126, // 123: hizo.v1.ClusterService.Seal:input_type -> hizo.v1.SealRequest
+	128, // 124: hizo.v1.ClusterService.CreateJoinToken:input_type -> hizo.v1.JoinTokenRequest
+	113, // 125: hizo.v1.ClusterService.Attest:input_type -> hizo.v1.AttestRequest
+	130, // 126: hizo.v1.ClusterService.Approve:input_type -> hizo.v1.ApproveRequest
+	131, // 127: hizo.v1.ClusterService.Quarantine:input_type -> hizo.v1.QuarantineRequest
+	132, // 128: hizo.v1.ClusterService.Remove:input_type -> hizo.v1.RemoveRequest
+	111, // 129: hizo.v1.ClusterService.Promote:input_type -> hizo.v1.PromoteRequest
+	112, // 130: hizo.v1.ClusterService.Demote:input_type -> hizo.v1.DemoteRequest
+	115, // 131: hizo.v1.ClusterService.TransferLeader:input_type -> hizo.v1.TransferLeaderRequest
+	117, // 132: hizo.v1.ClusterService.CorrectTime:input_type -> hizo.v1.CorrectTimeRequest
+	119, // 133: hizo.v1.ClusterService.GetMembership:input_type -> hizo.v1.GetMembershipRequest
+	121, // 134: hizo.v1.ClusterService.SetMembership:input_type -> hizo.v1.SetMembershipRequest
+	6,   // 135: hizo.v1.AuthService.Login:output_type -> hizo.v1.LoginResponse
+	6,   // 136: hizo.v1.AuthService.LoginWorkload:output_type -> hizo.v1.LoginResponse
+	6,   // 137: hizo.v1.AuthService.LoginCertificate:output_type -> hizo.v1.LoginResponse
+	6,   // 138: hizo.v1.AuthService.LoginToken:output_type -> hizo.v1.LoginResponse
+	6,   // 139: hizo.v1.AuthService.LoginSPIFFE:output_type -> hizo.v1.LoginResponse
+	6,   // 140: hizo.v1.AuthService.Enroll:output_type -> hizo.v1.LoginResponse
+	8,   // 141: hizo.v1.AuthService.Logout:output_type -> hizo.v1.LogoutResponse
+	6,   // 142: hizo.v1.AuthService.Renew:output_type -> hizo.v1.LoginResponse
+	11,  // 143: hizo.v1.AuthService.WhoAmI:output_type -> hizo.v1.WhoAmIResponse
+	15,  // 144: hizo.v1.VaultService.CreateVault:output_type -> hizo.v1.Vault
+	14,  // 145: hizo.v1.VaultService.DeleteVault:output_type -> hizo.v1.DeleteVaultResponse
+	25,  // 146: hizo.v1.VaultService.ListVaults:output_type -> hizo.v1.ListVaultsResponse
+	18,  // 147: hizo.v1.VaultService.Delegate:output_type -> hizo.v1.DelegateResponse
+	20,  // 148: hizo.v1.VaultService.AddShare:output_type -> hizo.v1.Share
+	21,  // 149: hizo.v1.VaultService.RemoveShare:output_type -> hizo.v1.RemoveShareResponse
+	23,  // 150: hizo.v1.VaultService.ListShares:output_type -> hizo.v1.ListSharesResponse
+	30,  // 151: hizo.v1.SecretService.Put:output_type -> hizo.v1.PutResponse
+	30,  // 152: hizo.v1.SecretService.Update:output_type -> hizo.v1.PutResponse
+	29,  // 153: hizo.v1.SecretService.Fields:output_type -> hizo.v1.FieldsResponse
+	32,  // 154: hizo.v1.SecretService.Reveal:output_type -> hizo.v1.RevealResponse
+	34,  // 155: hizo.v1.SecretService.Inject:output_type -> hizo.v1.InjectResponse
+	36,  // 156: hizo.v1.SecretService.Start:output_type -> hizo.v1.StartResponse
+	38,  // 157: hizo.v1.SecretService.ListInjectable:output_type -> hizo.v1.ListInjectableResponse
+	40,  // 158: hizo.v1.SecretService.List:output_type -> hizo.v1.ListSecretsResponse
+	42,  // 159: hizo.v1.SecretService.Versions:output_type -> hizo.v1.VersionsResponse
+	49,  // 160: hizo.v1.SecretService.Delete:output_type -> hizo.v1.ChangeVersionsResponse
+	49,  // 161: hizo.v1.SecretService.Undelete:output_type -> hizo.v1.ChangeVersionsResponse
+	49,  // 162: hizo.v1.SecretService.Destroy:output_type -> hizo.v1.ChangeVersionsResponse
+	45,  // 163: hizo.v1.SecretService.Purge:output_type -> hizo.v1.PurgeResponse
+	48,  // 164: hizo.v1.SecretService.PutMetadata:output_type -> hizo.v1.PutMetadataResponse
+	60,  // 165: hizo.v1.IdentityService.CreateUser:output_type -> hizo.v1.Identity
+	62,  // 166: hizo.v1.IdentityService.ListUsers:output_type -> hizo.v1.ListIdentitiesResponse
+	60,  // 167: hizo.v1.IdentityService.DisableUser:output_type -> hizo.v1.Identity
+	60,  // 168: hizo.v1.IdentityService.SetPassword:output_type -> hizo.v1.Identity
+	66,  // 169: hizo.v1.IdentityService.GrantRole:output_type -> hizo.v1.RoleResponse
+	66,  // 170: hizo.v1.IdentityService.RevokeRole:output_type -> hizo.v1.RoleResponse
+	68,  // 171: hizo.v1.IdentityService.ListRoles:output_type -> hizo.v1.ListRolesResponse
+	60,  // 172: hizo.v1.IdentityService.CreateWorkload:output_type -> hizo.v1.Identity
+	62,  // 173: hizo.v1.IdentityService.ListWorkloads:output_type -> hizo.v1.ListIdentitiesResponse
+	60,  // 174: hizo.v1.IdentityService.DisableWorkload:output_type -> hizo.v1.Identity
+	71,  // 175: hizo.v1.IdentityService.CreateSecretID:output_type -> hizo.v1.CreateSecretIDResponse
+	73,  // 176: hizo.v1.IdentityService.IssueCertificate:output_type -> hizo.v1.IssueCertificateResponse
+	75,  // 177: hizo.v1.IdentityService.RevokeTokens:output_type -> hizo.v1.RevokeTokensResponse
+	55,  // 178: hizo.v1.IdentityService.ListGrants:output_type -> hizo.v1.ListGrantsResponse
+	57,  // 179: hizo.v1.IdentityService.RevokeGrant:output_type -> hizo.v1.RevokeGrantResponse
+	51,  // 180: hizo.v1.IdentityService.Get:output_type -> hizo.v1.GetIdentityResponse
+	60,  // 181: hizo.v1.IdentityService.Stop:output_type -> hizo.v1.Identity
+	77,  // 182: hizo.v1.PolicyService.PutPolicy:output_type -> hizo.v1.Policy
+	79,  // 183: hizo.v1.PolicyService.ListPolicies:output_type -> hizo.v1.ListPoliciesResponse
+	77,  // 184: hizo.v1.PolicyService.GetPolicy:output_type -> hizo.v1.Policy
+	82,  // 185: hizo.v1.PolicyService.DeletePolicy:output_type -> hizo.v1.DeletePolicyResponse
+	86,  // 186: hizo.v1.PolicyService.Explain:output_type -> hizo.v1.ExplainResponse
+	161, // 187: hizo.v1.PolicyService.Who:output_type -> hizo.v1.WhoCanResponse
+	85,  // 188: hizo.v1.PolicyService.GetPermissions:output_type -> hizo.v1.GetPermissionsResponse
+	87,  // 189: hizo.v1.AuditService.Tail:output_type -> hizo.v1.AuditRecord
+	90,  // 190: hizo.v1.AuditService.Search:output_type -> hizo.v1.SearchResponse
+	93,  // 191: hizo.v1.AuditService.Who:output_type -> hizo.v1.WhoResponse
+	96,  // 192: hizo.v1.AuditService.What:output_type -> hizo.v1.WhatResponse
+	99,  // 193: hizo.v1.AuditService.Export:output_type -> hizo.v1.ExportChunk
+	101, // 194: hizo.v1.AuditService.Prove:output_type -> hizo.v1.ProveResponse
+	103, // 195: hizo.v1.AuditService.LatestCheckpoint:output_type -> hizo.v1.CheckpointResponse
+	105, // 196: hizo.v1.ClusterService.Init:output_type -> hizo.v1.InitResponse
+	107, // 197: hizo.v1.ClusterService.Status:output_type -> hizo.v1.StatusResponse
+	109, // 198: hizo.v1.ClusterService.Members:output_type -> hizo.v1.MembersResponse
+	123, // 199: hizo.v1.ClusterService.Unseal:output_type -> hizo.v1.UnsealResponse
+	125, // 200: hizo.v1.ClusterService.ApproveAccess:output_type -> hizo.v1.ApproveAccessResponse
+	127, // 201: hizo.v1.ClusterService.Seal:output_type -> hizo.v1.SealResponse
+	129, // 202: hizo.v1.ClusterService.CreateJoinToken:output_type -> hizo.v1.JoinTokenResponse
+	114, // 203: hizo.v1.ClusterService.Attest:output_type -> hizo.v1.AttestResponse
+	110, // 204: hizo.v1.ClusterService.Approve:output_type -> hizo.v1.Member
+	110, // 205: hizo.v1.ClusterService.Quarantine:output_type -> hizo.v1.Member
+	133, // 206: hizo.v1.ClusterService.Remove:output_type -> hizo.v1.RemoveResponse
+	110, // 207: hizo.v1.ClusterService.Promote:output_type -> hizo.v1.Member
+	110, // 208: hizo.v1.ClusterService.Demote:output_type -> hizo.v1.Member
+	116, // 209: hizo.v1.ClusterService.TransferLeader:output_type -> hizo.v1.TransferLeaderResponse
+	118, // 210: hizo.v1.ClusterService.CorrectTime:output_type -> hizo.v1.CorrectTimeResponse
+	120, // 211: hizo.v1.ClusterService.GetMembership:output_type -> hizo.v1.MembershipSettings
+	120, // 212: hizo.v1.ClusterService.SetMembership:output_type -> hizo.v1.MembershipSettings
+	135, // [135:213] is the sub-list for method output_type
+	57,  // [57:135] is the sub-list for method input_type
 	57,  // [57:57] is the sub-list for extension type_name
 	57,  // [57:57] is the sub-list for extension extendee
 	0,   // [0:57] is the sub-list for field type_name
@@ -10814,33 +10902,33 @@ func file_hizov1_hizo_proto_init() {
 	}
 	file_hizov1_access_proto_init()
 	file_hizov1_overview_proto_init()
-	file_hizov1_hizo_proto_msgTypes[20].OneofWrappers = []any{}
 	file_hizov1_hizo_proto_msgTypes[22].OneofWrappers = []any{}
 	file_hizov1_hizo_proto_msgTypes[24].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[25].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[33].OneofWrappers = []any{
+	file_hizov1_hizo_proto_msgTypes[26].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[27].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[35].OneofWrappers = []any{
 		(*StartRequest_Jwt)(nil),
 		(*StartRequest_SecretId)(nil),
 		(*StartRequest_Certificate)(nil),
 		(*StartRequest_Spiffe)(nil),
 	}
-	file_hizov1_hizo_proto_msgTypes[51].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[59].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[65].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[76].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[88].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[91].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[94].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[105].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[53].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[61].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[67].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[78].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[90].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[93].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[96].OneofWrappers = []any{}
 	file_hizov1_hizo_proto_msgTypes[107].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[119].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[109].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[121].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_hizov1_hizo_proto_rawDesc), len(file_hizov1_hizo_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   157,
+			NumMessages:   159,
 			NumExtensions: 0,
 			NumServices:   7,
 		},

@@ -469,6 +469,7 @@ var AuthService_ServiceDesc = grpc.ServiceDesc{
 
 const (
 	VaultService_CreateVault_FullMethodName = "/hizo.v1.VaultService/CreateVault"
+	VaultService_DeleteVault_FullMethodName = "/hizo.v1.VaultService/DeleteVault"
 	VaultService_ListVaults_FullMethodName  = "/hizo.v1.VaultService/ListVaults"
 	VaultService_Delegate_FullMethodName    = "/hizo.v1.VaultService/Delegate"
 	VaultService_AddShare_FullMethodName    = "/hizo.v1.VaultService/AddShare"
@@ -482,6 +483,9 @@ const (
 type VaultServiceClient interface {
 	// CreateVault creates a vault.
 	CreateVault(ctx context.Context, in *CreateVaultRequest, opts ...grpc.CallOption) (*Vault, error)
+	// DeleteVault deletes an empty vault with its keys, roles, shares and disabled workloads. Its name
+	// cannot be used again.
+	DeleteVault(ctx context.Context, in *DeleteVaultRequest, opts ...grpc.CallOption) (*DeleteVaultResponse, error)
 	// ListVaults lists the vaults in which the caller has a role.
 	ListVaults(ctx context.Context, in *ListVaultsRequest, opts ...grpc.CallOption) (*ListVaultsResponse, error)
 	// Delegate lets a vault have its own SecurityEngineers, or changes its quota and allowlist.
@@ -506,6 +510,16 @@ func (c *vaultServiceClient) CreateVault(ctx context.Context, in *CreateVaultReq
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(Vault)
 	err := c.cc.Invoke(ctx, VaultService_CreateVault_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *vaultServiceClient) DeleteVault(ctx context.Context, in *DeleteVaultRequest, opts ...grpc.CallOption) (*DeleteVaultResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(DeleteVaultResponse)
+	err := c.cc.Invoke(ctx, VaultService_DeleteVault_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -568,6 +582,9 @@ func (c *vaultServiceClient) ListShares(ctx context.Context, in *ListSharesReque
 type VaultServiceServer interface {
 	// CreateVault creates a vault.
 	CreateVault(context.Context, *CreateVaultRequest) (*Vault, error)
+	// DeleteVault deletes an empty vault with its keys, roles, shares and disabled workloads. Its name
+	// cannot be used again.
+	DeleteVault(context.Context, *DeleteVaultRequest) (*DeleteVaultResponse, error)
 	// ListVaults lists the vaults in which the caller has a role.
 	ListVaults(context.Context, *ListVaultsRequest) (*ListVaultsResponse, error)
 	// Delegate lets a vault have its own SecurityEngineers, or changes its quota and allowlist.
@@ -590,6 +607,9 @@ type UnimplementedVaultServiceServer struct{}
 
 func (UnimplementedVaultServiceServer) CreateVault(context.Context, *CreateVaultRequest) (*Vault, error) {
 	return nil, status.Error(codes.Unimplemented, "method CreateVault not implemented")
+}
+func (UnimplementedVaultServiceServer) DeleteVault(context.Context, *DeleteVaultRequest) (*DeleteVaultResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method DeleteVault not implemented")
 }
 func (UnimplementedVaultServiceServer) ListVaults(context.Context, *ListVaultsRequest) (*ListVaultsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ListVaults not implemented")
@@ -641,6 +661,24 @@ func _VaultService_CreateVault_Handler(srv interface{}, ctx context.Context, dec
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(VaultServiceServer).CreateVault(ctx, req.(*CreateVaultRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _VaultService_DeleteVault_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(DeleteVaultRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(VaultServiceServer).DeleteVault(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: VaultService_DeleteVault_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(VaultServiceServer).DeleteVault(ctx, req.(*DeleteVaultRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -745,6 +783,10 @@ var VaultService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "CreateVault",
 			Handler:    _VaultService_CreateVault_Handler,
+		},
+		{
+			MethodName: "DeleteVault",
+			Handler:    _VaultService_DeleteVault_Handler,
 		},
 		{
 			MethodName: "ListVaults",

@@ -241,6 +241,7 @@ var loginRows = []row{
 // clusterRows need a cluster-wide role.
 var clusterRows = []row{
 	{method: "VaultService/CreateVault", request: `name:"other"`},
+	{method: "VaultService/DeleteVault", request: `name:"other"`},
 	{method: "VaultService/Delegate", request: `name:"$v" quota_percent:30 allow:"10.1.0.0/16"`},
 	{method: "KeyService/RotateVault", request: `vault:"$v"`},
 

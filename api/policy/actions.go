@@ -36,6 +36,7 @@ const (
 // Actions on vaults.
 const (
 	VaultCreate   Action = "vault.create"   // resource: the Vault to be created
+	VaultDelete   Action = "vault.delete"   // resource: the Vault
 	VaultList     Action = "vault.list"     // resource: AnyVault
 	VaultDelegate Action = "vault.delegate" // resource: the Vault
 	ShareAdd      Action = "share.add"      // resource: the Vault that gives access
@@ -220,7 +221,7 @@ var vaultActions = append(secretActions(),
 // clusterActions are the actions that are authorized with the caller's cluster-wide roles only.
 // Roles in a vault are ignored, even if the resource is in that vault.
 var clusterActions = []Action{
-	Status, Search, WhoAmI, TokenRenew, VaultCreate, VaultDelegate, VaultRotateKey,
+	Status, Search, WhoAmI, TokenRenew, VaultCreate, VaultDelete, VaultDelegate, VaultRotateKey,
 	UserCreate, UserList, PasswordSet, LinkCreate, PasskeyEnroll, PasskeyList, PasskeyRevoke,
 	PolicyPut, PolicyList, PolicyGet, PolicyDelete, IssuerPut, IssuerDelete, IDTokenPublish,
 	LeaseFailedList, LeaseFailedRetry, LeaseFailedClear,

@@ -46,7 +46,7 @@ func resourceOf(a Action) Resource {
 		return LeaseRole("ml", "db")
 	case Connect, UpstreamPut, UpstreamCheck, UpstreamDelete:
 		return Upstream("ml", "db")
-	case List, VaultCreate, ConsumerList, VaultRotateKey, VaultDelegate, ShareAdd, ShareRemove, ShareList:
+	case List, VaultCreate, VaultDelete, ConsumerList, VaultRotateKey, VaultDelegate, ShareAdd, ShareRemove, ShareList:
 		return Vault("ml")
 	case VaultList:
 		return AnyVault()

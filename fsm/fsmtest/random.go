@@ -125,6 +125,9 @@ var workloads = []string{"v0/w0", "v0/w1", "v1/w2"}
 // team returns a random command that delegates a vault, changes the vault's role bindings, or
 // changes what the vault shares with other vaults.
 func (r *Random) team(who, vault string) fsm.Command {
+	if r.Index%4 == 0 {
+		return r.shortLivedVault(who, vault)
+	}
 	share := fsm.ShareName{Vault: vault, With: r.name("v", 3), Kind: fsm.ShareSecret, Name: r.name("p", 2)}
 	role := fsm.RoleBinding{
 		Role: []string{fsm.RoleSecurityEngineer, "Writer"}[r.rng.IntN(2)], Vault: vault, By: who,
@@ -135,6 +138,24 @@ func (r *Random) team(who, vault string) fsm.Command {
 		&fsm.Share{ShareName: share, By: who}, &fsm.ShareRemove{ShareName: share},
 		&role, &fsm.RoleRevoke{Role: role.Role, Principal: role.Principal, Vault: vault},
 	}[r.rng.IntN(5)])
+}
+
+// shortLivedVault returns the next command in the life of a vault that is created, receives a share
+// from another vault, and is deleted. No other command uses it, because its name cannot be reused.
+func (r *Random) shortLivedVault(who, other string) fsm.Command {
+	name := "t0"
+	for i := 1; r.store.IsVaultDeleted(name); i++ {
+		name = fmt.Sprint("t", i)
+	}
+	if _, ok := r.store.Vault(name); !ok {
+		c := r.Vault(name)
+		c.Body.(*fsm.VaultCreate).Key.RootGeneration = r.rootGeneration()
+		return c
+	}
+	share := fsm.ShareName{Vault: other, With: name, Kind: fsm.ShareVault}
+	return r.Command(who, "team", name, []fsm.Body{
+		&fsm.Share{ShareName: share, By: who}, &fsm.VaultDelete{Vault: name},
+	}[r.rng.IntN(2)])
 }
 
 func (r *Random) role() string {

@@ -311,8 +311,8 @@ func parseResource(action policy.Action, text string) (policy.Resource, error) {
 		return policy.System(), nil
 	}
 	switch action {
-	case policy.List, policy.VaultCreate, policy.VaultRotateKey, policy.VaultDelegate, policy.ShareAdd,
-		policy.ShareRemove, policy.ShareList:
+	case policy.List, policy.VaultCreate, policy.VaultDelete, policy.VaultRotateKey, policy.VaultDelegate,
+		policy.ShareAdd, policy.ShareRemove, policy.ShareList:
 		_, err := name.Vault(text)
 		return policy.Vault(text), err
 	case policy.Reveal, policy.Inject, policy.Put, policy.Versions, policy.Delete, policy.Undelete, policy.Destroy:

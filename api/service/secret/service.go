@@ -421,7 +421,7 @@ func (s *Service) Purge(ctx context.Context, req *hizov1.PurgeRequest) (*hizov1.
 	})
 	if err != nil {
 		if apierror.From(err).Reason == hizov1.ReasonConflict {
-			err = apierror.Conflict("%s is in use by a rotation, a lease role or a running job: end these first, or destroy its versions with `hizo secret destroy`", t.Name)
+			err = apierror.Conflict("%s is in use by a rotation, a lease role or a running job: end these first, or destroy its versions with `hizo secret destroy --version N`", t.Name)
 		}
 		return nil, err
 	}

@@ -1,10 +1,12 @@
-// Package vault implements VaultService, which creates, lists, delegates and shares vaults.
+// Package vault implements VaultService, which creates, lists, delegates, shares and deletes
+// vaults.
 // The API that is compatible with HashiCorp Vault is in api/vaultapi.
 package vault
 
 import (
 	"context"
 
+	"github.com/hizo/hizo/api/apierror"
 	"github.com/hizo/hizo/api/gate"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/internal/request"
@@ -54,6 +56,10 @@ func (s *Service) CreateVault(ctx context.Context, req *hizov1.CreateVaultReques
 		Mutation: req,
 		Subjects: []gate.Subject{{Action: policy.VaultCreate, Resource: policy.Vault(vault), Name: vault}},
 		Body: func(a *gate.Attempt) (fsm.Body, error) {
+			if a.Store.IsVaultDeleted(vault) && !a.IsRetry() {
+				return nil, apierror.Conflict("vault %s was deleted, and its name cannot be used again, because a new "+
+					"vault would inherit its audit records and what other systems grant to its jobs: choose another name", vault)
+			}
 			key, err := a.Keys.Generate(keyring.Vault(vault), 1)
 			if err != nil {
 				return nil, err
@@ -92,8 +98,9 @@ func (s *Service) ListVaults(ctx context.Context, req *hizov1.ListVaultsRequest)
 		if !names.Has("") {
 			var own []fsm.Vault
 			for _, n := range names {
-				v, _ := res.Store.Vault(n)
-				own = append(own, v)
+				if v, ok := res.Store.Vault(n); ok { // it may have been deleted just now
+					own = append(own, v)
+				}
 			}
 			list = request.SortedAfter(own, req.GetAfter(), func(v fsm.Vault) string { return v.Name })
 		}

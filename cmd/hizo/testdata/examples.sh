@@ -135,6 +135,7 @@ before() {
       cp "$GIVEN/pod-token" ~/pod.jwt
       ;;
     'workload create') hizo workload create ml/evaluate ;;
+    'vault delete') hizo vault create scratch ;;
     'vault delegate') hizo vault create vision ;;
     'secret edit') EDITOR='sed -i s/hf-/hf-new-/' VISUAL= ;;
     'secret watch')

@@ -40,6 +40,9 @@ func (c *consumersCmd) Run(s *cli.Session, cl *client.Client) error {
 				denied++
 				break
 			}
+			if c.Under.Text == "" && vaultWasDeleted(err) {
+				break
+			}
 			if err != nil {
 				return err
 			}

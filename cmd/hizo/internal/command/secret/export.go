@@ -112,7 +112,7 @@ func secretsBelow(s *cli.Session, cl *client.Client, vault, prefix string) (name
 			more, err := secretsBelow(s, cl, v.GetName(), "")
 			if client.IsReason(err, hizov1.ReasonPermissionDenied) {
 				s.Note("the vault %s is left out: %v", v.GetName(), err)
-			} else if err != nil {
+			} else if err != nil && !vaultWasDeleted(err) {
 				return nil, err
 			}
 			names = append(names, more...)

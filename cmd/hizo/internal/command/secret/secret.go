@@ -61,6 +61,10 @@ func (c *listCmd) list(s *cli.Session, cl *client.Client, vault string, all *hiz
 	}
 }
 
+// vaultWasDeleted reports whether listing a vault that ListVaults returned has failed because the
+// vault was deleted in between. It was empty then, so a list over all vaults is complete without it.
+func vaultWasDeleted(err error) bool { return client.IsReason(err, hizov1.ReasonNotFound) }
+
 // listAll appends the secrets of all vaults that the caller can list.
 func (c *listCmd) listAll(s *cli.Session, cl *client.Client, all *hizov1.ListSecretsResponse) error {
 	vaults, err := cl.Vaults().ListVaults(s.Ctx, &hizov1.ListVaultsRequest{})
@@ -71,7 +75,7 @@ func (c *listCmd) listAll(s *cli.Session, cl *client.Client, all *hizov1.ListSec
 		}
 		if err := c.list(s, cl, v.GetName(), all); client.IsReason(err, hizov1.ReasonPermissionDenied) {
 			s.Note("warning: the vault %s is left out, because you cannot list all of it", v.GetName())
-		} else if err != nil {
+		} else if err != nil && !vaultWasDeleted(err) {
 			return err
 		}
 	}
@@ -138,7 +142,8 @@ func (c *undeleteCmd) Run(s *cli.Session, cl *client.Client) error {
 
 type destroyCmd struct {
 	Secret  cli.SecretName `arg:"" name:"vault/path" help:"Path of the secret."`
-	Version []uint32       `required:"" placeholder:"N" help:"Versions to destroy."`
+	Version []uint32       `required:"" xor:"what" placeholder:"N" help:"Versions to destroy."`
+	All     bool           `required:"" xor:"what" help:"Destroy all versions, and remove the secret itself."`
 	DryRun  bool           `help:"Only show what would be destroyed."`
 	Yes     bool           `help:"Skip the confirmation prompt."`
 }
@@ -146,6 +151,9 @@ type destroyCmd struct {
 func (c *destroyCmd) Run(s *cli.Session, cl *client.Client) error {
 	if c.DryRun {
 		return c.dryRun(s, cl)
+	}
+	if c.All {
+		return c.purge(s, cl)
 	}
 	if err := s.Confirm(fmt.Sprintf("Destroy %s of %s permanently?", versionList(c.Version), c.Secret),
 		c.Yes); err != nil {
@@ -155,6 +163,14 @@ func (c *destroyCmd) Run(s *cli.Session, cl *client.Client) error {
 	return showVersions(s, "destroyed", c.Secret, r, err)
 }
 
+func (c *destroyCmd) purge(s *cli.Session, cl *client.Client) error {
+	if err := s.Confirm(fmt.Sprintf("Destroy %s with all its versions permanently?", c.Secret), c.Yes); err != nil {
+		return err
+	}
+	r, err := cl.Secrets().Purge(s.Ctx, &hizov1.PurgeRequest{Vault: c.Secret.Vault, Path: c.Secret.Path})
+	return s.ShowResult(r, err, cli.Pair("destroyed", c.Secret.String()))
+}
+
 func (c *destroyCmd) dryRun(s *cli.Session, cl *client.Client) error {
 	v, err := cl.Secrets().Versions(s.Ctx, &hizov1.VersionsRequest{Vault: c.Secret.Vault, Path: c.Secret.Path})
 	if err != nil {
@@ -162,7 +178,7 @@ func (c *destroyCmd) dryRun(s *cli.Session, cl *client.Client) error {
 	}
 	would := &hizov1.VersionsResponse{}
 	for _, i := range v.GetItems() {
-		if slices.Contains(c.Version, i.GetVersion()) {
+		if c.All || slices.Contains(c.Version, i.GetVersion()) {
 			would.Items = append(would.Items, i)
 		}
 	}

@@ -16,6 +16,7 @@ import (
 type Cmd struct {
 	Create createCmd `cmd:"" help:"Create a vault, which has its own keys."`
 	List   listCmd   `cmd:"" help:"List the vaults in which you have a role."`
+	Delete deleteCmd `cmd:"" help:"Delete an empty vault with its roles, shares and disabled workloads. Its name cannot be used again."`
 
 	Delegate  delegateCmd  `cmd:"" help:"Let a vault have its own SecurityEngineers, or change its quota and allowlist."`
 	Share     shareCmd     `cmd:"" help:"Let the jobs of another vault use secrets, lease roles or upstreams."`
@@ -54,6 +55,20 @@ type listCmd struct{}
 func (listCmd) Run(s *cli.Session, cl *client.Client) error {
 	l, err := cl.Vaults().ListVaults(s.Ctx, &hizov1.ListVaultsRequest{})
 	return s.ShowResult(l, err, withUsage(Table(l.GetVaults()...), l.GetVaults()))
+}
+
+type deleteCmd struct {
+	Name string `arg:"" name:"vault" help:"Name of the vault."`
+	Yes  bool   `help:"Skip the confirmation prompt."`
+}
+
+func (c *deleteCmd) Run(s *cli.Session, cl *client.Client) error {
+	if err := s.Confirm(fmt.Sprintf("Delete the vault %s? Its name can never be used again.", c.Name),
+		c.Yes); err != nil {
+		return err
+	}
+	r, err := cl.Vaults().DeleteVault(s.Ctx, &hizov1.DeleteVaultRequest{Name: c.Name})
+	return s.ShowResult(r, err, cli.Pair("deleted", c.Name))
 }
 
 type rotateKeyCmd struct {
