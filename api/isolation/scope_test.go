@@ -51,7 +51,7 @@ var (
 	clusterKinds = strings.Fields(`
 		cluster level voters clock recovered backup member membership jointoken givenup deal signers operators
 		enrolment access policy policies issuer issuers issuermark idprovider sso
-		sink sinks sinkchange archived retention`)
+		sink sinks sinkchange archived retention deletedvault`)
 	// Objects of these kinds hold log positions and deletion schedules. Calls from any team change
 	// them.
 	sharedKinds = strings.Fields(`checkpoint auditmarks sinkcursor claimbindings rotations events request expiry`)
