@@ -59,7 +59,10 @@ func TestDeletedVaultLeavesOnlyItsName(t *testing.T) {
 		remove fsm.Body
 	}{
 		{fsm.VaultContent{Kind: "pipeline", First: v + "/p", Count: 1}, &fsm.PipelineDelete{Vault: v, Name: "p"}},
-		{fsm.VaultContent{Kind: "workload", First: v + "/w", Count: 1}, &fsm.PrincipalDisable{Principal: workload, Disabled: true}},
+		{
+			fsm.VaultContent{Kind: "workload", First: v + "/w", Count: 1},
+			&fsm.PrincipalDisable{Principal: workload, Disabled: true},
+		},
 		{fsm.VaultContent{Kind: "secret", First: v + "/db", Count: 1}, &fsm.SecretDelete{Vault: v, Path: "db"}},
 		{fsm.VaultContent{Kind: "secret", First: v + "/db", Count: 1}, &fsm.SecretPurge{Vault: v, Path: "db"}},
 	} {

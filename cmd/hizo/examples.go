@@ -91,7 +91,9 @@ var examples = []struct {
 	{"secret versions", []string{"hizo secret versions ml/db"}},
 	{"secret delete", []string{"hizo secret delete ml/db --version 1"}},
 	{"secret undelete", []string{"hizo secret undelete ml/db --version 1"}},
-	{"secret destroy", []string{"hizo secret destroy ml/db --version 1,2 --dry-run", "hizo secret destroy ml/db --all --dry-run"}},
+	{"secret destroy", []string{
+		"hizo secret destroy ml/db --version 1,2 --dry-run", "hizo secret destroy ml/db --all --dry-run",
+	}},
 	{"secret watch", []string{"hizo secret watch ml --limit 1      # waits for the next change"}},
 	{"secret consumers", []string{"hizo secret consumers ml/db"}},
 	{"search", []string{"hizo search db --kind secret"}},
