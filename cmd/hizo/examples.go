@@ -91,13 +91,16 @@ var examples = []struct {
 	{"secret versions", []string{"hizo secret versions ml/db"}},
 	{"secret delete", []string{"hizo secret delete ml/db --version 1"}},
 	{"secret undelete", []string{"hizo secret undelete ml/db --version 1"}},
-	{"secret destroy", []string{"hizo secret destroy ml/db --version 1,2 --dry-run"}},
+	{"secret destroy", []string{
+		"hizo secret destroy ml/db --version 1,2 --dry-run", "hizo secret destroy ml/db --all --dry-run",
+	}},
 	{"secret watch", []string{"hizo secret watch ml --limit 1      # waits for the next change"}},
 	{"secret consumers", []string{"hizo secret consumers ml/db"}},
 	{"search", []string{"hizo search db --kind secret"}},
 	{"vault share add", []string{"hizo vault share add ml/db --with vision"}},
 	{"vault share list", []string{"hizo vault share list"}},
 	{"vault share remove", []string{"hizo vault share remove ml/db --with vision"}},
+	{"vault delete", []string{"hizo vault delete scratch"}},
 	{"vault rotate-key", []string{"hizo vault rotate-key ml"}},
 	{"auth cert issue", []string{"hizo auth cert issue workload/ml/train --cert ~/train.pem --key ~/train.key"}},
 	{"auth issuer put", []string{
