@@ -24,6 +24,7 @@ const MinLen = 4
 func Of(v []byte) [][]byte {
 	out := [][]byte{
 		bytes.ReplaceAll(v, []byte("\n"), []byte("\r\n")),
+		bytes.ReplaceAll(v, []byte("'"), []byte("''")), // single quotes in YAML and SQL
 		[]byte(url.QueryEscape(string(v))),
 		[]byte(url.PathEscape(string(v))),
 		[]byte(hex.EncodeToString(v)),

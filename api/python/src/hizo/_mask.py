@@ -24,6 +24,7 @@ from ._secret import exported, on_reveal
 _REPLACEMENT = "****"
 _MIN_LENGTH = 4  # characters; shorter values would match ordinary text
 _MAX_REVEALED = 1024
+_SETTING = re.compile(rb"\d\.\d{1,5}|\de-\d|true|false", re.IGNORECASE)  # masking it would destroy metrics
 _AGENT_TIMEOUT = 3  # seconds
 # What a terminal layout puts inside a value: color codes, white space and the borders of boxes.
 _LAYOUT = re.compile(r"(?:\x1b\[[0-?]*[ -/]*[@-~]|[\s\u2500-\u257f])+")
@@ -58,7 +59,7 @@ def _json_parts(node: object, secret: bool) -> Iterator[str]:
 def _spellings(text: str) -> Iterator[str]:
     """Yields the forms in which a program may print a text."""
     data = text.encode(errors="surrogateescape" if not re.search("[\ud800-\udc7f\udd00-\udfff]", text) else "replace")
-    yield from (text, *text.splitlines(), quote(data, safe=""), quote(data), quote_plus(data), data.hex(), data.hex().upper())
+    yield from (text, *text.splitlines(), text.replace("'", "''"), quote(data, safe=""), quote(data), quote_plus(data), data.hex(), data.hex().upper())
     yield from (quoted[1:-1] for quoted in (json.dumps(text), json.dumps(text, ensure_ascii=False), repr(text), repr(data)[1:]))
     for encode in base64.b64encode, base64.urlsafe_b64encode:
         yield encode(data).decode()
@@ -67,8 +68,8 @@ def _spellings(text: str) -> Iterator[str]:
 
 
 def _patterns_of(value: bytes) -> set[str]:
-    patterns = set()
-    for part in _parts(value.decode(errors="surrogateescape")):
+    patterns: set[str] = set()
+    for part in () if _SETTING.fullmatch(value) else _parts(value.decode(errors="surrogateescape")):
         for spelling in _spellings(part) if len(part) >= _MIN_LENGTH else ():
             if len(bare := _LAYOUT.sub("", spelling)) >= _MIN_LENGTH:
                 # Up to 16 pieces of 32 characters or more, so that a truncated value is found too.

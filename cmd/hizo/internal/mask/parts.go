@@ -59,6 +59,15 @@ func Credentials(name, value string) [][]byte {
 	return nil
 }
 
+var setting = regexp.MustCompile(`^(?i:\d{1,3}|\d\.\d{1,5}|\de-\d|true|false)$`)
+
+// IsSetting reports whether a variable is a small number or a boolean, such as EPOCHS=3 from an
+// imported .env file, and its name does not suggest a credential. Masking such a value would protect
+// nothing, and destroy the metrics that a job prints.
+func IsSetting(name string, value []byte) bool {
+	return setting.Match(value) && !secretName.MatchString(name)
+}
+
 type parts [][]byte
 
 func (p *parts) add(part string) {

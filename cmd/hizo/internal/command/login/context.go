@@ -110,7 +110,7 @@ func offerDefault(s *cli.Session, t *target, store contexts.Store, saved *contex
 		return store.Use(saved)
 	}
 	if current == nil || current.Name != saved.Name {
-		s.Note("to make this context the default: hizo context use %s", saved.Name)
+		s.Note("to use this context outside projects too: hizo context use %s", saved.Name)
 	}
 	return nil
 }

@@ -21,13 +21,13 @@ type masks struct {
 func (m *masks) add(source string, all ...values.Value) {
 	var secrets [][]byte
 	for _, v := range (&values.Set{Values: all}).WithParts() {
-		if !v.Brokered {
+		if !v.Brokered && !mask.IsSetting(v.Name, v.Bytes.Reveal()) {
 			secrets = append(secrets, v.Bytes.Reveal())
 		}
 	}
 	for _, b := range m.Put(source, secrets...) {
 		if len(b) > 0 && len(b) < spelling.MinLen {
-			m.note("warning: a value has only %d bytes: they are masked wherever they occur in the output", len(b))
+			m.note("warning: %s has only %d bytes, which are masked wherever they occur: keep plain settings out of the secret", source, len(b))
 		}
 	}
 }
@@ -48,7 +48,7 @@ func (m *masks) addSet(set *values.Set, t *templates) {
 	for _, v := range set.Values {
 		m.add("variable "+v.Name, v)
 	}
-	m.Put("templates", t.spellings(set)...)
+	m.Put("templates", slices.DeleteFunc(t.spellings(set), func(b []byte) bool { return mask.IsSetting("", b) })...)
 }
 
 // addLiterals adds the literal values of env files that look like credentials.
