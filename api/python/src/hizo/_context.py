@@ -100,10 +100,15 @@ def token_file_for(cacert: str) -> str:
 
 def _select(project: Project, contexts: list[Context], own_credential: bool) -> Context:
     named = [c for c in contexts if c.name == project.cluster or c.has_address(project.cluster)]
-    matching = [c for c in contexts if c.ca == project.ca] if project.ca else named
+    matching = named or [c for c in contexts if c.ca == project.ca]
     what = f"{project.path!r} names the cluster {project.cluster}"
-    if named and not matching:
-        raise Invalid("INVALID", f"{what}, but another CA than its context has", "ask who changed that file")
+    for c in named:  # otherwise, the file could name one cluster and select another
+        if project.ca and c.ca != project.ca:
+            next_step = f"ask who changed that file, or if the cluster was replaced, run `hizo context delete {c.name}`"
+            raise Invalid("INVALID", f"{what} of the context {c.name}, but another CA", next_step)
+        if c.ca != named[0].ca:
+            message = f"{what} of the contexts {named[0].name} and {c.name}, which have different CAs"
+            raise Invalid("INVALID", message, "choose one with HIZO_CONTEXT")
     if not matching:
         raise Invalid("NOT_CONFIGURED", f"{what}, and you have not logged in to that cluster", "run `hizo login`")
     if own_credential and not matching[0].current:

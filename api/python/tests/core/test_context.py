@@ -60,6 +60,18 @@ def test_a_project_file_selects_a_context_and_nothing_more(project, secret, clus
         with pytest.raises(hizo.Invalid, match=message):
             get(text)
 
+    # A context for the other CA does not let the file name this cluster.
+    (evil := project.parent / "hizo/contexts/evil").mkdir()
+    (evil / "ca.pem").write_text("-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n")
+    (evil / "addrs").write_text("127.0.0.1:1\n")
+    for text in f"{addrs}\nca: AAAA", "cluster: lab\nca: AAAA":
+        with pytest.raises(hizo.Invalid, match="context lab, but another CA"):
+            get(text)
+    (evil / "addrs").write_text(cluster.admin_env["HIZO_ADDRS"].replace(",", "\n"))
+    with pytest.raises(hizo.Invalid, match="different CAs"):
+        get(addrs)
+    run(BIN / "hizo", "context", "delete", "evil")
+
     # Only the first request in the second half of the token's lifetime renews it.
     renewal = project.parent / "hizo/contexts/lab/renewal"
     os.utime(renewal, (0, due := int(time.time()) - 5 * 3600))

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"strings"
 	"time"
 
 	"github.com/hizo/hizo/api/client"
@@ -81,11 +82,16 @@ func (s *Session) project() (*contexts.Project, error) {
 		if p == nil || s.Quiet || !Store().FirstUse(p) {
 			return
 		}
-		cluster := cmp.Or(p.Cluster, "(none)")
+		// The file can name any address, and may have chosen the context's name at the first login.
+		selected := ""
 		if c, _ := Store().ForProject(p); c != nil && p.Cluster != "" {
-			cluster += " (context " + c.Name + ")"
+			selected = "; it selects the context " + c.Name + " at " + strings.Join(c.Addrs, ",")
 		}
-		s.Note("hizo: %s names the cluster %s and the pipeline %s", p.Path, cluster, cmp.Or(p.Pipeline, "(none)"))
+		if p.Cluster != "" && (s.Flags.Context != "" || s.Flags.CACert != "" || len(s.Flags.Addrs) > 0) {
+			selected += "; your flags or variables override the cluster"
+		}
+		s.Note("hizo: %s names the cluster %s and the pipeline %s%s",
+			p.Path, cmp.Or(p.Cluster, "(none)"), cmp.Or(p.Pipeline, "(none)"), selected)
 	})
 	return s.projectFile, s.projectErr
 }

@@ -139,19 +139,25 @@ func (p *Project) Text() string {
 }
 
 // ForProject returns the context of the cluster that p names, or nil if there is none. It returns
-// an error if p names the cluster of a context, but another CA.
+// an error if any context with that name or address has another CA. Otherwise, p could name one
+// cluster and select another.
 func (s Store) ForProject(p *Project) (*Context, error) {
-	named := func(c *Context) bool { return c.Name == p.Cluster || c.HasAddr(p.Addrs()) }
-	if p.CA == nil {
-		return s.Find(named), nil
+	var found *Context
+	for _, c := range s.List() {
+		switch {
+		case c.Name != p.Cluster && !c.HasAddr(p.Addrs()):
+		case p.CA != nil && !c.HasCA(p.CA):
+			return nil, fmt.Errorf("%s names the cluster of the context %s, but another CA: ask who changed that file, or if the cluster was replaced, run `hizo context delete %[2]s`", p.Path, c.Name)
+		case found == nil:
+			found = c
+		case !c.HasCA(found.CA):
+			return nil, fmt.Errorf("%s names the cluster of the contexts %s and %s, which have different CAs: choose one with --context", p.Path, found.Name, c.Name)
+		}
 	}
-	if c := s.Find(func(c *Context) bool { return c.HasCA(p.CA) }); c != nil {
-		return c, nil
+	if found == nil {
+		found = s.Find(func(c *Context) bool { return c.HasCA(p.CA) })
 	}
-	if c := s.Find(named); c != nil {
-		return nil, fmt.Errorf("%s names the cluster of the context %s, but another CA: if that cluster was replaced, log in with --addrs and --cacert", p.Path, c.Name)
-	}
-	return nil, nil
+	return found, nil
 }
 
 // FirstUse reports whether the project file is new to the user, or has changed. It records the use.
