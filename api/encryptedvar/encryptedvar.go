@@ -37,7 +37,7 @@ import (
 )
 
 // Prefix starts the text of every encrypted variable of this format.
-const Prefix = "hizo:v1:"
+const Prefix = name.EncryptedPrefix
 
 // Sizes and size limits, in bytes.
 const (

@@ -69,6 +69,9 @@ func ParseComposition(s string) (Composition, error) {
 	if strings.Contains(s, ConnectScheme) {
 		return Composition{}, errComposedConnect
 	}
+	if strings.Contains(s, EncryptedPrefix) {
+		return Composition{}, errComposedEncrypted
+	}
 	outline := func(s string) string { return braced.ReplaceAllLiteralString(s, "x") }
 	if HasReference(outline(s)) || !HasReference(s) || strings.Contains(s, "${hizo") {
 		return Composition{}, errUnresolved
@@ -103,6 +106,15 @@ const maxParts = 64
 var errUnresolved = &Error{
 	What: "reference", Input: Scheme + "...",
 	Reason: "would stay unresolved: inside of a text, write it as {hizo://VAULT/PATH#FIELD}, without a $",
+}
+
+// EncryptedPrefix starts the text of an encrypted variable.
+const EncryptedPrefix = "hizo:v1:"
+
+var errComposedEncrypted = &Error{
+	What: "encrypted variable", Input: EncryptedPrefix + "...",
+	Reason: "would stay unresolved inside of a text: encrypt the whole text, or give it a variable of its own " +
+		"and write ${NAME} in an env file",
 }
 
 func parsePart(text string) (Part, error) {

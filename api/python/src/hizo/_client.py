@@ -177,7 +177,7 @@ class Client:
         names = [name for name, value in os.environ.items() if value == text]
         names = [name for name in names if name.upper().endswith(field.upper())] or (names if len(text) >= 12 else [])
         name = names[0] if names else field.upper()
-        if text.startswith("hizo:v1:") or any(f"hizo{kind}://" in text for kind in ("", "-lease", "-connect")):
+        if "hizo:v1:" in text or any(f"hizo{kind}://" in text for kind in ("", "-lease", "-connect")):
             secret = self._resolve({name: text})[name]
         else:
             secret = Secret(name, 0, text.encode(errors="surrogateescape"))

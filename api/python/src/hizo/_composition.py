@@ -33,6 +33,9 @@ def fill(variable: str, text: str, get: Callable[[str], Secret]) -> Secret:
         )
     if text.startswith("hizo://"):
         return get(text)
+    if "hizo:v1:" in text[1:]:
+        next_step = "encrypt the whole text, or give it a variable of its own and write ${NAME} in an env file"
+        raise Invalid("INVALID", f"an encrypted variable would stay unresolved inside of a text in {variable}", next_step)
     if _has_reference(_outline(text)) or (_has_reference(text) and "${hizo" in text):
         raise Invalid("INVALID", f"a reference in {variable} would stay unresolved", "write it as {hizo://VAULT/PATH#FIELD}")
 

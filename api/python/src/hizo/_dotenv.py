@@ -38,7 +38,7 @@ _DEFAULT_IN_BASH = re.compile(
 # Login credentials are never expanded, or a file could copy them into a URL.
 _LOGIN_NAME = re.compile(r"HIZO_\w*(TOKEN|SECRET_ID)(_FILE)?|ACTIONS_ID_TOKEN_REQUEST_(URL|TOKEN)")
 _LOGIN_VALUE = re.compile(r"hizo[sel]?_[0-9A-Za-z]{49}")
-_REFERENCE = re.compile("hizo(?:-lease|-connect)?://|^hizo:v1:")
+_REFERENCE = re.compile("hizo(?:-lease|-connect)?://|hizo:v1:")
 _UNRESOLVED = "\0unresolved"  # the value of a reference or an encrypted variable that was not fetched
 
 _WINDOWS = "the file has carriage returns or a byte order mark, which bash reads as text"

@@ -60,7 +60,7 @@ def _is_only_reveal(text: str) -> bool:
 
 def _text(secret: hizo.Secret) -> str:
     # After OmegaConf.resolve, OmegaConf would evaluate such a value, or quote it in an error.
-    if "${" in (text := secret.reveal()) or text == "???":
+    if "${" in (text := secret.reveal()) or text.lstrip("\\") == "???":
         message = f"OmegaConf would take {secret.name} for an interpolation or a missing value"
         raise hizo.Invalid("INVALID", message, "use the resolver hizo for it")
     return text

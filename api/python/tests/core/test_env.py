@@ -103,6 +103,8 @@ def test_encrypted_variables(cluster, use, tmp_path):
         ("A=op://hunter2/db/password", "op inject"),
         ("A=hunter2 hizo://ml/db#password", "unresolved"),
         ("A=${hizo://ml/db#password}", "unresolved"),
+        ('A="hunter2 {KEY=hizo:v1:AAAA}"', "inside of a text"),
+        ("A={hizo://ml/db#password}{KEY=hizo:v1:AAAA}", "inside of a text"),
         ("A={hizo://ml/db#password|hunter2}", "quoting"),
         ("A=hizo-lease://ml/role#password", "lease"),
         ("A=hizo-connect://ml/warehouse", "upstream"),

@@ -113,12 +113,13 @@ def test_omegaconf_dumps_have_no_value(cluster, secret, agent):
     assert OmegaConf.create(saved).all.password.reveal() == "s3cret"
 
 
-def test_omegaconf_never_evaluates_a_value(cluster, secret, agent):
-    cluster.put(secret, password="a${s3cret}")
+@pytest.mark.parametrize("value", ["a${s3cret}", r"\???"])
+def test_omegaconf_never_evaluates_a_value(cluster, secret, agent, value):
+    cluster.put(secret, password=value)
     hizo.omegaconf.register()
     config = OmegaConf.create({"db": f"${{hizo:{secret}}}"})
     OmegaConf.resolve(config)
-    assert config.db.password.reveal() == "a${s3cret}"
+    assert config.db.password.reveal() == value
     with pytest.raises(InterpolationResolutionError, match="for an interpolation") as caught:
         OmegaConf.resolve(OmegaConf.create({"db": f"${{hizo.reveal:{secret}}}"}))
     assert "s3cret" not in str(caught.value)

@@ -13,6 +13,8 @@ import (
 	"fmt"
 	"path/filepath"
 	"regexp"
+	"slices"
+	"sort"
 	"strings"
 	"unicode/utf8"
 
@@ -64,6 +66,7 @@ type scalar struct {
 	value     string // decoded text
 	key       string // innermost key that encloses the string
 	isKey     bool
+	tagged    bool   // YAML: whether the string has another tag than !!str
 	keep      string // comment inside the range, which must follow the replacement
 	indent    string // INI: line break and indentation that continue the value
 	continues bool   // INI: whether the string is on a line after that of its key
@@ -78,22 +81,48 @@ type slot struct {
 	composition *name.Composition // escapes the values; nil if they are used as they are
 }
 
-// Mentions reports whether a text contains the start of a reference or of an encrypted variable.
-func Mentions(text string) bool {
-	return name.HasReference(text) || strings.Contains(text, encryptedvar.Prefix)
+// mentions reports whether a text contains the start of a reference or of an encrypted variable, or
+// a call of an OmegaConf resolver in a format that OmegaConf does not read.
+func (f *File) mentions(text string) bool { return values.Wanted(text) || f.hasStrayResolver(text) }
+
+func (f *File) hasStrayResolver(text string) bool {
+	return (f.format == TOML || f.format == INI || f.format == RawINI) && strayResolver.MatchString(text)
+}
+
+// withoutEncoding makes a reference visible in UTF-16, in UTF-32, and with JSON's escape for '/'.
+var withoutEncoding = strings.NewReplacer("\x00", "", `\`, "")
+
+// MayHaveUses reports whether a file needs Parse. If it does not, the file can have syntax errors.
+func MayHaveUses(format Format, text string) bool {
+	f := &File{text: text, format: format}
+	if f.mentions(withoutEncoding.Replace(text)) {
+		return true
+	}
+	if !strings.Contains(text, `\`) {
+		return false
+	}
+	scalars, _ := f.scan() // any letter can be written as an escape
+	return slices.ContainsFunc(scalars, func(s scalar) bool { return f.mentions(s.value) })
+}
+
+func (f *File) scan() ([]scalar, error) {
+	scan := map[Format]func() ([]scalar, error){
+		YAML: f.yaml, OmegaConf: f.yaml, JSON: f.json, TOML: f.toml, INI: f.ini, RawINI: f.ini,
+	}[f.format]
+	if scan == nil {
+		return nil, fmt.Errorf("%s: unknown format: set --template-format to yaml, omegaconf, json, toml, ini or ini-raw", f.path)
+	}
+	if strings.Contains(f.text, "\x00") {
+		return nil, fmt.Errorf("%s:1: the file has NUL bytes, as UTF-16 does: convert it to UTF-8", f.path)
+	}
+	return scan()
 }
 
 // Parse finds the references and encrypted variables of a file. Its errors start with path and
 // line, and quote nothing but references.
 func Parse(path string, format Format, text string) (*File, error) {
 	f := &File{path: path, text: text, format: format}
-	scan := map[Format]func() ([]scalar, error){
-		YAML: f.yaml, OmegaConf: f.yaml, JSON: f.json, TOML: f.toml, INI: f.ini, RawINI: f.ini,
-	}[format]
-	if scan == nil {
-		return nil, fmt.Errorf("%s: unknown format: set --template-format to yaml, omegaconf, json, toml, ini or ini-raw", path)
-	}
-	scalars, err := scan()
+	scalars, err := f.scan()
 	if err != nil {
 		return nil, err
 	}
@@ -102,17 +131,48 @@ func Parse(path string, format Format, text string) (*File, error) {
 			return nil, fmt.Errorf("%s: %w", f.where(s.from), err)
 		}
 	}
+	if format == YAML || format == OmegaConf {
+		if err := f.checkRanges(scalars); err != nil {
+			return nil, err
+		}
+	}
 	return f, nil
 }
 
+// checkRanges returns an error if putting the slots in quotes changes what a YAML file means. The
+// parser does not report where a scalar ends, so the range of a slot can be wrong.
+func (f *File) checkRanges(scalars []scalar) error {
+	breaks := func(slots []slot) bool {
+		var text strings.Builder
+		at := 0
+		for _, s := range slots {
+			text.WriteString(f.text[at:s.from] + doubleQuote(s.value, false) + s.keep)
+			at = s.to
+		}
+		got, err := (&File{text: text.String() + f.text[at:]}).yaml()
+		return err != nil || !slices.EqualFunc(got, scalars, func(a, b scalar) bool {
+			return a.value == b.value && a.key == b.key && a.isKey == b.isKey
+		})
+	}
+	if !breaks(f.slots) {
+		return nil
+	}
+	first := sort.Search(len(f.slots)-1, func(i int) bool { return breaks(f.slots[:i+1]) })
+	return fmt.Errorf("%s: %w", f.where(f.slots[first].from), errRange)
+}
+
 func (f *File) where(offset int) string {
-	return fmt.Sprintf("%s:%d", f.path, 1+strings.Count(f.text[:min(offset, len(f.text))], "\n"))
+	before := f.text[:min(offset, len(f.text))]
+	breaks := strings.Count(before, "\n") + strings.Count(before, "\r") - strings.Count(before, "\r\n")
+	return fmt.Sprintf("%s:%d", f.path, 1+breaks)
 }
 
 var (
 	// resolver matches a call of Hizo's OmegaConf resolvers, which the command resolves itself.
 	resolver = regexp.MustCompile(`\$\{hizo(\.\w+)?:[^/}][^}]*\}`)
-	assigned = regexp.MustCompile(`^(\w+)=(hizo:v1:[\w-]*)$`)
+	// strayResolver does not match ${hizo:KEY}, with which an INI file can refer to its section [hizo].
+	strayResolver = regexp.MustCompile(`\$\{hizo(\.\w+)?:[^}]*(/|v1:)`)
+	assigned      = regexp.MustCompile(`^(\w+)=(hizo:v1:[\w-]*)$`)
 	// braced matches a part of a composition. The groups are the name of an encrypted variable, the
 	// reference or ciphertext, and the quoting.
 	braced = regexp.MustCompile(`\{(?:(\w+)=)?(hizo(?:://|-lease://|:v1:)[^{}|]*)(\|[^{}]*)?\}`)
@@ -120,8 +180,16 @@ var (
 
 // add adds a slot for s if it has anything to resolve.
 func (f *File) add(s scalar) error {
-	if !Mentions(resolver.ReplaceAllString(s.value, "")) {
+	if f.hasStrayResolver(s.value) {
+		return errors.New("OmegaConf does not read this format, so ${hizo:…} would stay unresolved: " +
+			"write {hizo://VAULT/PATH#FIELD} or {NAME=hizo:v1:…}, without a $")
+	}
+	// ${hizo:v1:…} only looks like a call of a resolver.
+	if !values.Wanted(resolver.ReplaceAllString(s.value, "")) && !strings.Contains(s.value, "${"+encryptedvar.Prefix) {
 		return nil
+	}
+	if s.tagged {
+		return errors.New("a YAML tag could change the value or show it in an error: remove the tag")
 	}
 	if s.isKey {
 		return errors.New("a reference or an encrypted variable must be in a string value: put the whole value in quotes")
@@ -132,12 +200,16 @@ func (f *File) add(s scalar) error {
 	switch m := assigned.FindStringSubmatch(whole); {
 	case m != nil:
 		out.literals[0], parts = m[1]+"=", [][2]string{{m[1], m[2]}}
-	case values.Wanted(whole) && (encryptedvar.Is(whole) || !name.IsComposition(whole)):
+	case encryptedvar.Is(whole) || name.HasReference(whole) && !name.IsComposition(whole):
 		parts = [][2]string{{"", whole}}
 	default:
 		var err error
 		if parts, err = out.compose(); err != nil {
 			return err
+		}
+		if f.format.interpolates(out.literals) {
+			return errors.New("inside of an interpolation, the value would be parsed: " +
+				"give it a key of its own, and refer to that key")
 		}
 	}
 	for _, p := range parts {
@@ -190,6 +262,10 @@ func (f *File) Render(get func(Use) ([]byte, bool)) ([]byte, error) {
 	at := 0
 	for _, s := range f.slots {
 		text, inserted, err := s.fill(get)
+		// OmegaConf 2.4 removes a backslash before ???, and 2.3 does not.
+		if err == nil && f.format == OmegaConf && strings.TrimLeft(text, `\`) == "???" {
+			err = errors.New("OmegaConf would take the value for a missing one: pass it with --env")
+		}
 		if err == nil {
 			text, err = f.format.quote(s.scalar, text, inserted)
 		}

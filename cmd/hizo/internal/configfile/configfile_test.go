@@ -30,6 +30,10 @@ func TestOtherBytesStay(t *testing.T) {
 		{"yaml", "\ufeffü:   &a !!str REF  # REF\r\nb: [ 'REF',1 ]", "\ufeffü:   &a !!str \"p@\"  # REF\r\nb: [ \"p@\",1 ]"},
 		{"yaml", "a: |- # c\n  x://u:{REF}@h\n# d\n---\n- REF\n", "a: \"x://u:p%40@h\" # c\n# d\n---\n- \"p@\"\n"},
 		{"omegaconf", "a: ${hizo:A,hizo:v1:x}\nb: ${a}{REF}", "a: ${hizo:A,hizo:v1:x}\nb: \"${a}p@\""},
+		{"yaml", "a: x {REF}\u00a0\nb: |\n  REF\n  \t\n\nc: 1", "a: \"x p@\\u00a0\"\nb: \"p@\"\n\nc: 1"},
+		{"omegaconf", `a: ${f:'}',{k:\}}} \${ {REF|raw}`, `a: "${f:'}',{k:\\}}} \\${ p@"`},
+		{"json", `["${hizo:'ml/db#p'}"]`, `["${hizo:'ml/db#p'}"]`},
+		{"ini", "[s]\n# c\rp = REF\rq = ${hizo:addr}", "[s]\n# c\rp = p@\rq = ${hizo:addr}"},
 		{"json", `{ "a" :1.50,"b":[ "REF" ] }`, `{ "a" :1.50,"b":[ "p@" ] }`},
 		{"toml", "# \"REF\n[t] # '\na  = 'REF' # REF\n", "# \"REF\n[t] # '\na  = \"p@\" # REF\n"},
 		{"ini", "; REF\r\n[s]\r\na :  REF \r\nb=x://{REF}@%(a)s", "; REF\r\n[s]\r\na :  p@ \r\nb=x://p%%40@%(a)s"},
@@ -38,6 +42,14 @@ func TestOtherBytesStay(t *testing.T) {
 		if want := strings.ReplaceAll(c.want, "REF", ref); got != want || err != nil {
 			t.Errorf("%s: got %q, %v, want %q", c.format, got, err, want)
 		}
+	}
+}
+
+// Backslashes of the file stay text if a value puts them next to the file's own interpolation.
+func TestBackslashesBeforeAnInterpolation(t *testing.T) {
+	got, err := render(configfile.OmegaConf, `a: x\{REF|raw}${b}`, `\`)
+	if want := `a: "x\\\\\\\\${b}"`; got != want || err != nil {
+		t.Errorf("got %s, %v, want %s", got, err, want)
 	}
 }
 
@@ -52,6 +64,20 @@ func TestErrorsNameTheLine(t *testing.T) {
 		{"yaml", "a: 1\nb: canary: x", ""},
 		{"yaml", "a: 1\nb: REF", "canary\xff"},
 		{"omegaconf", "a: 1\nb: REF", "???"},
+		{"omegaconf", "a: 1\nb: REF", `\???`},
+		{"omegaconf", "a: 1\nb: ${oc.env:NOPE,{REF}}", ""},
+		{"omegaconf", "a: 1\nb: ${oc.env:NOPE,'}{REF}'}", ""},
+		{"omegaconf", "a: 1\nb: \\\\${f:${a},{k:\\}},{REF}}", ""},
+		{"yaml", "a: 1\nb: ${NOPE:-{REF}}", ""},
+		{"yaml", "a: 1\nb: ${hizo:v1:cut}", ""},
+		{"yaml", "a: 1\nb: ! REF", ""},
+		{"yaml", "a:\n|\n  REF\nb: REF", ""}, // in the first column, a string in quotes would be a key
+		{"yaml", "a: 1\nb: &x !!int REF", ""},
+		{"yaml", "a: 1\rb: canary REF", ""},
+		{"toml", "\na = \"${hizo:v1:cut}\"", ""},
+		{"toml", "\na = \"${hizo:'ml/db#p'}\"", ""},
+		{"ini", "[s]\na = ${hizo.reveal:A,hizo:v1:x}", ""},
+		{"ini", "[s]\na = %({REF})s", ""},
 		{"json", "{\n\"REF\": 1}", ""},
 		{"json", "{\n\"a\": canary}", ""},
 		{"toml", "\na = REF", ""},
@@ -108,6 +134,7 @@ func TestPythonReadsValuesBack(t *testing.T) {
 		{"s:\r\n  a: &x\r\n    'it''s {REF|raw}{REF|raw}'\r\n  z: end", "it's VV"},
 		{"s:\n  a: \"\\t{REF|raw}\\\n   x\"\n  z: end", "\tVx"}, {"s:\n  a: x\n   {REF|raw}\n  z: end", "x V"},
 		{"s:\n  a: |+ # c\n    x\n     {REF|raw} \n\n  z: end", "x\n V \n\n"}, {"s:\n  a: >\n    REF\n  z: end", "V"},
+		{"s:\n  a: |\n    x{REF|raw}\u00a0\n    \t\n  z: end", "xV\u00a0\n\t\n"},
 	}
 	ini := [][2]string{
 		{"[s]\na = REF\nz = end", "V"}, {"[s]\r\n  a: x{REF|raw}y\r\n  z = end", "xVy"},

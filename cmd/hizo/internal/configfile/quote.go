@@ -3,6 +3,7 @@ package configfile
 import (
 	"errors"
 	"fmt"
+	"regexp"
 	"slices"
 	"strings"
 	"unicode"
@@ -25,9 +26,6 @@ func (f Format) quote(s scalar, text string, inserted []bool) (string, error) {
 	case RawINI:
 		return quoteINI(s, text)
 	case OmegaConf:
-		if text == "???" {
-			return "", errors.New("OmegaConf would take the value for a missing one: pass it with --env")
-		}
 		text = escapeOmegaConf(text, inserted)
 	}
 	return doubleQuote(text, f == JSON), nil
@@ -99,8 +97,10 @@ func escapeOmegaConf(text string, inserted []bool) string {
 	for i := range len(text) {
 		if strings.HasPrefix(text[i:], "${") {
 			literal := inserted[i] || inserted[i+1]
-			for k := i - 1; k >= 0 && text[k] == '\\' && (literal || inserted[k]); k-- {
-				b.WriteByte('\\')
+			for k, double := i-1, literal; k >= 0 && text[k] == '\\'; k-- {
+				if double = double || inserted[k]; double {
+					b.WriteByte('\\')
+				}
 			}
 			if literal {
 				b.WriteByte('\\')
@@ -110,6 +110,39 @@ func escapeOmegaConf(text string, inserted []bool) string {
 	}
 	return b.String()
 }
+
+// interpolates reports whether a value between two of the literals is inside of ${…}, or of INI's
+// %(…)s. It follows OmegaConf's grammar in every format, because many tools expand ${…}.
+func (f Format) interpolates(literals []string) bool {
+	var open []byte // the closing braces and quotes that are due
+	for _, text := range literals[:len(literals)-1] {
+		if f == INI && openINI.MatchString(strings.ReplaceAll(text, "%%", "")) {
+			return true
+		}
+		for i := 0; i < len(text); i++ {
+			switch c, n := text[i], len(open); {
+			case c == '\\':
+				i++
+			case strings.HasPrefix(text[i:], "${"):
+				open, i = append(open, '}'), i+1
+			case n == 0:
+			case c == open[n-1]:
+				open = open[:n-1]
+			case open[n-1] != '}': // in quotes
+			case c == '{':
+				open = append(open, '}')
+			case c == '"' || c == '\'':
+				open = append(open, c)
+			}
+		}
+		if len(open) > 0 {
+			return true
+		}
+	}
+	return false
+}
+
+var openINI = regexp.MustCompile(`%\([^)]*$`)
 
 // isSpace is Python's str.isspace.
 func isSpace(r rune) bool { return unicode.IsSpace(r) || 0x1c <= r && r <= 0x1f }

@@ -11,6 +11,8 @@ import (
 	"unicode/utf8"
 
 	"go.yaml.in/yaml/v3"
+
+	"github.com/hizo/hizo/cmd/hizo/internal/values"
 )
 
 // The scanners in this file return the strings of a file in order. They never return a parser's
@@ -96,7 +98,7 @@ func (f *File) toml() (out []scalar, _ error) {
 			next := strings.TrimLeft(f.text[m[1]:], " \t")
 			s.isKey = header || strings.HasPrefix(next, "=") || strings.HasPrefix(next, ".")
 		}
-		if last = s.value; Mentions(s.value) {
+		if last = s.value; f.mentions(s.value) {
 			out = append(out, s)
 		}
 	}
@@ -129,10 +131,13 @@ func unquoteTOML(token string) (text string, ok bool) {
 	return text, ok
 }
 
+// iniLine matches a line as Python's open() splits them.
+var iniLine = regexp.MustCompile(`[^\r\n]*(?:\r\n|[\r\n]|$)`)
+
 // ini follows Python's configparser with its default settings. Each line of a value is one scalar.
 func (f *File) ini() (out []scalar, _ error) {
 	at, key, keyIndent := f.start(), "", ""
-	for line := range strings.Lines(f.text[at:]) {
+	for _, line := range iniLine.FindAllString(f.text[at:], -1) {
 		text := strings.TrimFunc(line, isSpace)
 		indent := line[:len(line)-len(strings.TrimLeftFunc(line, isSpace))]
 		s := scalar{to: at + len(indent) + len(text), value: text}
@@ -140,9 +145,9 @@ func (f *File) ini() (out []scalar, _ error) {
 		switch i := strings.IndexAny(text, "=:"); {
 		case text == "" || isComment(text):
 			continue
-		case key != "" && len(indent) > len(keyIndent):
+		case key != "" && utf8.RuneCountInString(indent) > utf8.RuneCountInString(keyIndent):
 			s.continues = true
-		case text[0] == '[' || i < 0 || Mentions(text[:min(len(text), i+len(":v1:"))]):
+		case text[0] == '[' || i < 0 || values.Wanted(text[:min(len(text), i+len(":v1:"))]):
 			key, s.isKey = "", true
 		default:
 			key, keyIndent = strings.TrimFunc(text[:i], isSpace), indent
@@ -161,12 +166,21 @@ var (
 	yamlErrorLine = regexp.MustCompile(`^yaml: line (\d+)`)
 	yamlBreak     = regexp.MustCompile(`\r\n|[\r\n\x{85}\x{2028}\x{2029}]`)
 	// yamlProperties matches the anchor and the tag before a scalar, with any space and comments.
-	yamlProperties = regexp.MustCompile(`^(?:[&!]\S*\s+(?:#.*\s+)*)*`)
-	yamlQuoted     = regexp.MustCompile(`^(?:"(?s:\\.|[^\\"])*"|'(?:''|[^'])*')`)
-	yamlHeader     = regexp.MustCompile(`^[|>][-+\d]*([^\r\n]*)`)
+	yamlProperties = regexp.MustCompile(`^(?:[&!]\S*\s+(?:#[^\r\n]*\s+)*)*`)
+	yamlComment    = regexp.MustCompile(`\s#[^\r\n]*`)
+	// yamlBlockEnd matches the space after a block's last word, up to the last line with a tab, which
+	// would be invalid outside of the block.
+	yamlBlockEnd = regexp.MustCompile(`^(?:[ \t\r\n]*\t)? *`)
+	yamlQuoted   = regexp.MustCompile(`^(?:"(?s:\\.|[^\\"])*"|'(?:''|[^'])*')`)
+	yamlHeader   = regexp.MustCompile(`^[|>][-+\d]*([^\r\n]*)`)
 )
 
-// yaml uses a port of libyaml, because it reads files as PyYAML does and reports exact columns.
+var errRange = errors.New("cannot replace this string: write it on one line, in quotes")
+
+func isYAMLSpace(r rune) bool { return strings.ContainsRune(" \t\r\n\u0085\u2028\u2029", r) }
+
+// yaml uses a port of libyaml, because it reads files as PyYAML does and reports exact columns. It
+// sets the range only of the strings that may need replacing.
 func (f *File) yaml() (out []scalar, _ error) {
 	lines := []int{f.start()}
 	for _, m := range yamlBreak.FindAllStringIndex(f.text, -1) {
@@ -174,10 +188,10 @@ func (f *File) yaml() (out []scalar, _ error) {
 	}
 	var walk func(n *yaml.Node, key string, isKey bool) error
 	walk = func(n *yaml.Node, key string, isKey bool) error {
-		if n.Kind == yaml.ScalarNode && Mentions(n.Value) {
+		if n.Kind == yaml.ScalarNode {
 			s := scalar{from: lines[min(n.Line, len(lines))-1], value: n.Value, key: key, isKey: isKey}
-			if !f.locate(n, &s) {
-				return fmt.Errorf("%s:%d: cannot replace this string: write it on one line, in quotes", f.path, n.Line)
+			if values.Wanted(n.Value) && !f.locate(n, &s) {
+				return fmt.Errorf("%s:%d: %w", f.path, n.Line, errRange)
 			}
 			out = append(out, s)
 		}
@@ -230,7 +244,11 @@ func (f *File) locate(n *yaml.Node, s *scalar) bool {
 		_, size := utf8.DecodeRuneInString(f.text[s.from:])
 		s.from += size
 	}
-	s.from += len(yamlProperties.FindString(f.text[s.from:]))
+	properties := yamlProperties.FindString(f.text[s.from:])
+	for p := range strings.FieldsSeq(yamlComment.ReplaceAllString(properties, "")) {
+		s.tagged = s.tagged || p[0] == '!' && p != "!!str" // the parser drops the tag "!"
+	}
+	s.from += len(properties)
 	rest := f.text[s.from:]
 	if n.Style&(yaml.SingleQuotedStyle|yaml.DoubleQuotedStyle) != 0 {
 		s.to = s.from + len(yamlQuoted.FindString(rest))
@@ -240,14 +258,14 @@ func (f *File) locate(n *yaml.Node, s *scalar) bool {
 		s.keep, rest = m[1], rest[len(m[0]):]
 	}
 	// Without quotes, the file and the value differ only in white space.
-	for word := range strings.FieldsSeq(n.Value) {
+	for word := range strings.FieldsFuncSeq(n.Value, isYAMLSpace) {
 		var ok bool
-		if rest, ok = strings.CutPrefix(strings.TrimLeftFunc(rest, isSpace), word); !ok {
+		if rest, ok = strings.CutPrefix(strings.TrimLeftFunc(rest, isYAMLSpace), word); !ok {
 			return false
 		}
 	}
 	if n.Style&(yaml.LiteralStyle|yaml.FoldedStyle) != 0 {
-		rest = strings.TrimLeft(rest, " \t")
+		rest = rest[len(yamlBlockEnd.FindString(rest)):]
 	}
 	s.to = len(f.text) - len(rest)
 	return true

@@ -209,7 +209,7 @@ func (src Source) checkSecret(s Secret) (warnings []string, _ error) {
 			case map[string]any:
 				todo = slices.AppendSeq(todo, maps.Values(v))
 			case string:
-				if name.HasReference(v) || encryptedvar.Is(v) {
+				if name.HasReference(v) || strings.Contains(v, encryptedvar.Prefix) {
 					return nil, fmt.Errorf("%s holds a Hizo reference or encrypted variable, not a value: "+
 						"use the file with `hizo run --env-file %s -- COMMAND`, or remove this field",
 						field, src.word())

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -45,12 +46,13 @@ func TestParseWant(t *testing.T) {
 		"hizo://ml/db#password": true, "hizo://ml/db#password@3": true, "hizo-lease://ml/reader#username": true,
 		"hizo://ml/db": false, "hizo://ml/db#p@4294967296": false, "hizo-lease://ml/reader#x": false,
 		"hizo:v1:!": false, "hunter2": false, "": false,
+		"Bearer {KEY=hizo:v1:AAAA}": false, " hizo:v1:AAAA": false, "{hizo://ml/db#p} {KEY=hizo:v1:AAAA}": false,
 	} {
 		_, err := values.ParseWant("X", text)
 		if (err == nil) != ok {
 			t.Errorf("%q: %v", text, err)
 		}
-		if plain := errors.Is(err, values.ErrPlain); plain == values.Wanted(text) {
+		if plain := errors.Is(err, values.ErrPlain); plain == values.Wanted(text) || plain == strings.Contains(text, "hizo") {
 			t.Errorf("%q: wanted %v, %v", text, !plain, err)
 		}
 	}

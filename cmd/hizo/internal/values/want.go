@@ -41,10 +41,10 @@ func (w Want) Text() string {
 	return w.Encrypted
 }
 
-// Wanted reports whether text must be resolved by the cluster: it contains a reference or is an
-// encrypted variable. Any other text is a plain value.
+// Wanted reports whether text contains a reference or an encrypted variable, which may be invalid.
+// Any other text is a plain value.
 func Wanted(text string) bool {
-	return name.HasReference(text) || encryptedvar.Is(text)
+	return name.HasReference(text) || strings.Contains(text, encryptedvar.Prefix)
 }
 
 // IsEncrypted reports whether a text is an encrypted variable.
@@ -73,7 +73,7 @@ func ParseWant(variable, text string) (Want, error) {
 		ref, err := name.ParseConnectReference(text)
 		w.Connect = &ref
 		return w, err
-	case name.IsComposition(text):
+	case Wanted(text) && !encryptedvar.Is(text):
 		c, err := name.ParseComposition(text)
 		w.Composed = &c
 		return w, err
@@ -102,15 +102,17 @@ func Resolved(variable string, value []byte) error {
 // there, because an attacker may control the text. Variables that the `set` argument overrides are
 // skipped.
 func WarnOfReferences(argv, inherited []string, set *Set, advice string, note func(format string, args ...any)) {
+	// OmegaConf resolves ${hizo:NAME,hizo:v1:…} itself.
+	unresolved := func(s string) bool { return name.HasReference(s) || Wanted(s) && !strings.Contains(s, "${hizo") }
 	for _, entry := range inherited {
 		key, text, _ := strings.Cut(entry, "=")
-		if _, replaced := set.Get(key); !replaced && name.HasReference(text) {
+		if _, replaced := set.Get(key); !replaced && unresolved(text) {
 			note("warning: the variable %s has a reference, which the command gets as text: to get the value, %s", key,
 				advice)
 		}
 	}
 	for i, arg := range argv {
-		if name.HasReference(arg) {
+		if unresolved(arg) {
 			note("warning: argument %d has a reference, which the command gets as text: all users can see arguments, so use a variable or a file", i)
 		}
 	}

@@ -143,7 +143,8 @@ func (f *envFiles) expand(cmd *child.Command, vars []variable, fetched []string)
 }
 
 func countReferences(s string) int {
-	return strings.Count(s, name.Scheme) + strings.Count(s, name.LeaseScheme) + strings.Count(s, name.ConnectScheme)
+	return strings.Count(s, name.Scheme) + strings.Count(s, name.LeaseScheme) +
+		strings.Count(s, name.ConnectScheme) + strings.Count(s, name.EncryptedPrefix)
 }
 
 func errUnresolved(variable string) error {

@@ -143,13 +143,13 @@ func (t *templates) readFile(path, abs string, named bool) error {
 	}
 	text, format := string(content), configfile.FormatOf(path)
 	t.hydraSaves = t.hydraSaves && !strings.Contains(text, "output_subdir")
-	if !named && !configfile.Mentions(text) {
-		return nil
-	}
 	if format == configfile.YAML && t.hydra {
 		format = configfile.OmegaConf
 	}
-	f, err := configfile.Parse(path, cmp.Or(t.format, format), text)
+	if format = cmp.Or(t.format, format); !named && !configfile.MayHaveUses(format, text) {
+		return nil
+	}
+	f, err := configfile.Parse(path, format, text)
 	if err != nil {
 		return err
 	}
@@ -262,8 +262,8 @@ func contains(dir, path string) bool {
 }
 
 // redirectArguments replaces the paths of templates in the command's arguments (PATH or KEY=PATH),
-// and returns the absolute paths that it replaced. After one of hydraDirFlags, it also replaces
-// the directories in `dirs`.
+// and returns the absolute paths that it replaced. Of the directories in `dirs`, it replaces those
+// below a given directory, and any after one of hydraDirFlags.
 func (j *runJob) redirectArguments(dirs map[string]bool, note func(format string, args ...any)) (passed []string) {
 	original := j.argv
 	j.argv = slices.Clone(original)
@@ -277,13 +277,18 @@ func (j *runJob) redirectArguments(dirs map[string]bool, note func(format string
 			continue
 		}
 		// In an override such as model=conf, a word that equals a directory's name is not a path.
-		given := (!joined || strings.HasPrefix(flag, "-")) &&
-			slices.ContainsFunc(j.templates.given, func(g template) bool { return g.abs == abs })
-		if given || j.templates.files[abs] != nil || dirs[abs] && slices.Contains(hydraDirFlags, flag) {
+		override, word := joined && !strings.HasPrefix(flag, "-"), filepath.Base(path) == path
+		given := slices.ContainsFunc(j.templates.given, func(g template) bool { return g.abs == abs })
+		below := dirs[abs] &&
+			slices.ContainsFunc(j.templates.given, func(g template) bool { return contains(g.abs, abs) })
+		if given && !override || below && !word || j.templates.files[abs] != nil ||
+			dirs[abs] && slices.Contains(hydraDirFlags, flag) {
 			j.argv[i], passed = strings.TrimSuffix(original[i], path)+copyPath(j.dir, abs), append(passed, abs)
 			if flag == "--config-dir" || flag == "-cd" {
 				note("warning: with %s, Hydra still prefers the directory that the program names: use --config-path", flag)
 			}
+		} else if below && !override { // the word could be a subcommand or a module
+			note("warning: the argument %s stays as it is: if it names the directory, write ./%[1]s to pass the copy", path)
 		}
 	}
 	return passed
