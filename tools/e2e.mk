@@ -142,6 +142,9 @@ e2e-python: build $(TOOLS)/versitygw ## Lint and test the Python package with th
 e2e-python-all: build $(TOOLS)/versitygw ## The same with every Python found, and the oldest libraries too (several GB)
 	api/python/test.sh
 
+e2e-ml-tools: build ## Run docs/guides/ml-tools.md with Ray, Prefect, MLflow and the other real tools; ARGS='-k ray'
+	api/python/test.sh -e ml-tools -- $(ARGS)
+
 e2e-python-rotation: build ## Train for ten minutes while passwords rotate and leaders die; ARGS='--seconds 60 --kills 1'
 	api/python/test.sh -e proof -- $(or $(ARGS),--seconds 600 --kills 2)
 

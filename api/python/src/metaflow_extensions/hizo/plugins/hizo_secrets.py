@@ -1,4 +1,4 @@
-"""The provider behind `@secrets(sources=["hizo.ml/db"])`. See docs/guides/python-plugins.md."""
+"""The provider behind `@secrets(sources=["hizo.ml/db"])`. See docs/guides/ml-tools.md."""
 
 from __future__ import annotations
 
