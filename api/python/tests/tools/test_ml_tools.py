@@ -90,7 +90,9 @@ class Project(contextlib.ExitStack):
         return commands
 
     def start(self, command, env=None):
-        self.servers.append(server := self.enter_context(Process("sh", "-c", f"exec {command} >&2", env=env)))
+        # Prefect and Dagster turn SIGTERM into SIGINT, which a background job of a shell ignores.
+        server = Process("env", "--default-signal=INT", "sh", "-c", f"exec {command} >&2", env=env)
+        self.servers.append(self.enter_context(server))
         return server
 
     def rotate(self):
@@ -356,7 +358,7 @@ def test_snakemake(project):
     os.mkfifo(project.home / "queue")
     project.start("""sh -c 'while read -r job; do sh "$job" </dev/null; done <>~/queue'""", project.login)
     project.rotate()
-    # With the values in its environment, the submitting process could write them to the script.
+    # Snakemake has the variables too, and must not copy them to the script.
     submit = "snakemake --jobs 1 --executor cluster-generic --cluster-generic-submit-cmd 'sh submit.sh'"
     assert CANARY not in sh(f"hizo run -- {submit} --seconds-between-status-checks 1", project.job.direct())
     assert project.trained() == [NEW]
