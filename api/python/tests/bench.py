@@ -12,11 +12,12 @@ import time
 from importlib.metadata import version
 
 import hizo
-from harness import PACKAGE, Cluster, Process, free_port, run
+from harness import BIN, PACKAGE, Cluster, Process, free_port, run
 
 VALUE = secrets.token_hex(16)
 ROUNDS, READS = 20, 100
 AGENT = "`hizo.get` through the agent"
+RUN = "`hizo.get` through the socket of `hizo run`"
 IMPORT = """
 import time
 def resident():
@@ -46,8 +47,11 @@ def hizo_readers(stack):
     direct = hizo.Client(addrs=login["HIZO_ADDRS"], cacert=login["HIZO_CACERT"], token_file=login["HIZO_TOKEN_FILE"])
     os.environ.update(job.agent().env)
     following = hizo.Client()
+    job_run = stack.enter_context(Process(BIN / "hizo", "run", "sh", "-c", 'echo "$HIZO_AGENT"; exec sleep 3600', env=login))
+    in_run = hizo.Client(agent=job_run.until(lambda: job_run.out.read_text().strip()))
     return {
         AGENT: lambda: hizo.get("ml/db#password").reveal(),
+        RUN: lambda: in_run.get("ml/db#password").reveal(),
         "`hizo.get` from three nodes": lambda: direct.get("ml/db#password").reveal(),
         "`hizo.follow`, from memory": stack.enter_context(following.follow("ml/db#password")),
     }
@@ -119,6 +123,8 @@ def main():
     print("\n| in a new process | time, ms | CPU time, ms | added memory, MB |\n|---|--:|--:|--:|")
     for statement, costs in imports.items():
         print(f"| `{statement}` |", *(f"{cost:.1f} |" for cost in costs))
+    if statistics.median(reads[RUN]) > 1.2 * statistics.median(reads[AGENT]):
+        sys.exit("A target is missed: a read through the socket of hizo run within 1.2 times a read through the agent.")
     wall, _, size = imports["import hizo"]
     if statistics.median(reads[AGENT]) >= 1 or wall >= 30 or size >= 3:
         sys.exit("A target is missed: a read through the agent under 1 ms, the import under 30 ms and 3 MB.")

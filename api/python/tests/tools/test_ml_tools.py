@@ -24,7 +24,7 @@ import pytest
 
 import hizo
 from canary import leaks
-from harness import BIN, PACKAGE, PATIENCE, Process, free_port, run, until
+from harness import BIN, PACKAGE, PATIENCE, Process, free_port, run, unique, until
 
 pytestmark = [pytest.mark.heavy, pytest.mark.skipif(not importlib.util.find_spec("metaflow"), reason="needs tox -e ml-tools")]
 GUIDE = PACKAGE.parents[1] / "docs/guides/ml-tools.md"
@@ -174,6 +174,40 @@ main()
     assert project.trained() == [OLD, OLD]
     assert ["****" in log.read_text() for log in project.home.rglob("train.log")] == [True, True]
     assert project.stores(r"\.hydra/")
+
+
+def test_the_hydra_guide(project, cluster):
+    """Two people who have never logged in follow docs/guides/hydra.md."""
+    app, users = unique("ml/app"), {name: unique(name) for name in ("alice", "carol")}
+    for user in users.values():
+        cluster.hizo(f"user create {user} --password-stdin", "a long password")
+    cluster.hizo(f"role grant SecurityEngineer {users['alice']}")
+    text = GUIDE.with_name("hydra.md").read_text().replace("s3cret", CANARY)
+    given = {"hizo.example.com:7300": cluster.admin_env["HIZO_ADDRS"], "~/ca.pem": cluster.admin_env["HIZO_CACERT"]}
+    login = {"hizo login": "echo a long password | hizo login --password-stdin --yes"}
+    for old, new in (users | given | login | {"ml/app": app}).items():
+        text = text.replace(old, new)
+    *files, (_, alice), (_, carol) = BLOCK.findall(text)
+    assert len(alice.splitlines()) <= 8
+    Path("conf").mkdir()
+    for file, block in files:
+        Path(file).write_text(block)
+    Path("train.py").write_text("""
+import logging, os, app, hydra
+from omegaconf import OmegaConf
+
+@hydra.main(config_path="conf", config_name="config", version_base=None)
+def main(config):
+    logging.info("%s %s", OmegaConf.to_yaml(config, resolve=True), os.environ["HF_TOKEN"])
+    app.train("", config.db.password)
+
+main()
+""")
+    sh("git init -q; git config user.name a; git config user.email a@example.com; set -a; . ./.env; python train.py")
+    assert len(leaks(project.home, CANARY)) == 2  # .env and the log of that run
+    assert CANARY not in sh(alice)
+    assert CANARY not in sh(f"git clone -q . ~/carol/src; export HOME=~/carol; cd ~/src; {carol}")
+    assert (project.home / "trained").read_text().split() == [digest(f"{CANARY}-password")] * 3
 
 
 def test_dvc(project):
