@@ -155,11 +155,12 @@ func TestRecordOfAnotherToken(t *testing.T) {
 
 func TestSignaturesLeaveSessionsForKeyOperations(t *testing.T) {
 	cfg, module := quirky(t, provision(t, "hizo")[0])
-	cfg.Timeout = 2 * time.Second
 	s := open(t, cfg)
 	record := wraps(t, s, seal.Local, seal.FormatHMAC)
 	module.Set("held-signatures")
 	defer module.Set()
+	// Only the signatures get a short timeout. The other calls must succeed on a busy machine too.
+	timeout := s.SetTimeout(500 * time.Millisecond)
 	var signers sync.WaitGroup
 	for range 32 {
 		signers.Go(func() {
@@ -169,6 +170,7 @@ func TestSignaturesLeaveSessionsForKeyOperations(t *testing.T) {
 		})
 	}
 	signers.Wait() // the signers have returned, but their calls still run in the module
+	s.SetTimeout(timeout)
 	must(t, s.Healthy(t.Context()))
 	_, err := s.Unwrap(t.Context(), seal.Local, record, []byte("node"))
 	must(t, err)

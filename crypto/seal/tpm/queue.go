@@ -76,7 +76,9 @@ func (s *Seal) timeoutError(ctx context.Context) error {
 	if errors.Is(ctx.Err(), context.Canceled) {
 		return ctx.Err()
 	}
-	if since := s.pendingSince.Load(); since != nil && time.Since(*since) > unresponsiveAfter {
+	// Measure at the deadline, because on a busy machine this goroutine may wake up much later.
+	deadline, _ := ctx.Deadline()
+	if since := s.pendingSince.Load(); since != nil && deadline.Sub(*since) > unresponsiveAfter {
 		return fmt.Errorf("%w (TPM %s: %w)", seal.ErrDevice, s.cfg.Device, ctx.Err())
 	}
 	return fmt.Errorf("%w (%w)", seal.ErrBusy, ctx.Err())
