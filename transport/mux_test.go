@@ -689,24 +689,16 @@ func (c *fakeConn) Close() error         { c.closed = true; return nil }
 func TestJoinersAreBounded(t *testing.T) {
 	dir := &members{}
 	outsider := listen(t, "x", &members{})
-	// full returns a Mux whose join stream slots are all in use, and the streams that hold them.
-	full := func(id string, lifetime time.Duration) (*Mux, []net.Conn) {
-		m := listenWith(t, Config{
-			ID: id, Signer: newKey(t), Directory: dir, MaxJoiners: 2, JoinerLifetime: lifetime,
-		}, dir)
-		var open []net.Conn
-		for range 2 {
-			in := accepted(m.Joiners())
-			c, err := outsider.DialJoin(t.Context(), m.Addr().String(), m.Key())
-			if err != nil {
-				t.Fatal(err)
-			}
-			<-in
-			open = append(open, c)
+	b := listenWith(t, Config{ID: "b", Signer: newKey(t), Directory: dir, MaxJoiners: 2, JoinerLifetime: time.Hour}, dir)
+	open := map[net.Conn]*Stream{} // the two ends of each stream
+	for range 2 {
+		in := accepted(b.Joiners())
+		c, err := outsider.DialJoin(t.Context(), b.Addr().String(), b.Key())
+		if err != nil {
+			t.Fatal(err)
 		}
-		return m, open
+		open[c] = <-in
 	}
-	b, _ := full("b", time.Hour)
 	if _, err := outsider.DialJoin(t.Context(), b.Addr().String(), b.Key()); !errors.Is(err, ErrRejected) {
 		t.Errorf("a third joiner: %v, want ErrRejected", err)
 	}
@@ -717,8 +709,8 @@ func TestJoinersAreBounded(t *testing.T) {
 		t.Errorf("a member: %v", err)
 	}
 	<-in
-	b, open := full("c", 2*time.Second)
-	for _, c := range open {
+	for c, s := range open {
+		s.expire.Reset(0)
 		ended(t, "a joiner's stream past its lifetime", c)
 	}
 	in = accepted(b.Joiners())
@@ -726,6 +718,11 @@ func TestJoinersAreBounded(t *testing.T) {
 		t.Errorf("a joiner after the others' time: %v", err)
 	}
 	<-in
+	// The timer uses the configured lifetime, which here may expire before the dial returns.
+	b = listenWith(t, Config{ID: "c", Signer: newKey(t), Directory: dir, JoinerLifetime: 100 * time.Millisecond}, dir)
+	if c, err := outsider.DialJoin(t.Context(), b.Addr().String(), b.Key()); err == nil {
+		ended(t, "a joiner's stream with a short lifetime", c)
+	}
 }
 
 func TestUnservedProtocolDoesNotBlock(t *testing.T) {
