@@ -53,41 +53,45 @@ func TestManyCallsLeaveAHangingLeaderTogether(t *testing.T) {
 // If gRPC can't encode a request, the call fails immediately. The client does not retry it, and
 // does not mark any node as unhealthy.
 func TestWhatCannotBeSentIsToldAtOnce(t *testing.T) {
-	ca := newAuthority(t)
-	n := newNode(t, ca, ok)
-	c := newClient(t, ca, func(cfg *client.Config) { cfg.Timeout = time.Second }, n)
-	_, err := c.Secrets().Put(t.Context(), &hizov1.PutRequest{Vault: "ml", Path: "caf\xe9"})
-	if e, is := errors.AsType[*client.Error](err); !is || e.Code != codes.InvalidArgument ||
-		!strings.Contains(e.Message, "UTF-8") {
-		t.Errorf("got %T: %v", err, err)
-	}
-	s, err := c.Watches().Watch(t.Context(), &hizov1.WatchRequest{Cursor: "caf\xe9"})
-	if err == nil {
-		_, err = s.Recv()
-	}
-	if e, is := errors.AsType[*client.Error](err); !is || e.Code != codes.InvalidArgument {
-		t.Errorf("a stream: got %T: %v", err, err)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		ca := newAuthority(t)
+		n := newVirtualNode(t, ca, ok)
+		c := newClient(t, ca, func(cfg *client.Config) { cfg.Timeout = time.Second }, n)
+		_, err := c.Secrets().Put(t.Context(), &hizov1.PutRequest{Vault: "ml", Path: "caf\xe9"})
+		if e, is := errors.AsType[*client.Error](err); !is || e.Code != codes.InvalidArgument ||
+			!strings.Contains(e.Message, "UTF-8") {
+			t.Errorf("got %T: %v", err, err)
+		}
+		s, err := c.Watches().Watch(t.Context(), &hizov1.WatchRequest{Cursor: "caf\xe9"})
+		if err == nil {
+			_, err = s.Recv()
+		}
+		if e, is := errors.AsType[*client.Error](err); !is || e.Code != codes.InvalidArgument {
+			t.Errorf("a stream: got %T: %v", err, err)
+		}
+	})
 }
 
 // White space around a token, as from a file or the clipboard, is ignored.
 func TestTokensAreTrimmed(t *testing.T) {
-	ca := newAuthority(t)
-	n := newNode(t, ca, ok)
-	with := func(source client.TokenSource) error {
-		return whoAmI(t, newClient(t, ca, func(cfg *client.Config) { cfg.Token, cfg.Timeout = source, time.Second }, n))
-	}
-	if err := with(client.Token(" hizo_abc\r\n")); err != nil || len(n.tokens) != 1 ||
-		n.tokens[0] != "Bearer hizo_abc" {
-		t.Errorf("%v; the node saw %q", err, n.tokens)
-	}
-	if err := with(client.Token("")); !errors.Is(err, client.ErrNoToken) {
-		t.Errorf("an empty token: %v", err)
-	}
-	if err := with(client.Token("hizo_\nabc")); err == nil || strings.Contains(err.Error(), "abc") ||
-		client.IsReason(err, client.ReasonTimeout) {
-		t.Errorf("no token at all: %v", err)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		ca := newAuthority(t)
+		n := newVirtualNode(t, ca, ok)
+		with := func(source client.TokenSource) error {
+			return whoAmI(t, newClient(t, ca, func(cfg *client.Config) { cfg.Token, cfg.Timeout = source, time.Second }, n))
+		}
+		if err := with(client.Token(" hizo_abc\r\n")); err != nil || len(n.tokens) != 1 ||
+			n.tokens[0] != "Bearer hizo_abc" {
+			t.Errorf("%v; the node saw %q", err, n.tokens)
+		}
+		if err := with(client.Token("")); !errors.Is(err, client.ErrNoToken) {
+			t.Errorf("an empty token: %v", err)
+		}
+		if err := with(client.Token("hizo_\nabc")); err == nil || strings.Contains(err.Error(), "abc") ||
+			client.IsReason(err, client.ReasonTimeout) {
+			t.Errorf("no token at all: %v", err)
+		}
+	})
 }
 
 // If the DNS server fails together with the leader, the client uses the known addresses of the

@@ -258,15 +258,17 @@ func TestSlowLeaderAtTwoAddresses(t *testing.T) {
 // A long-running call has a long deadline. If there is no leader, the call must fail well before
 // that deadline.
 func TestLongRunningCallWithoutLeaderTimesOut(t *testing.T) {
-	ca := newAuthority(t)
-	follower := newNode(t, ca, func(context.Context, int) error { return notLeader("") })
-	follower.set(func() { follower.anyMethod = true })
-	c := newClient(t, ca, func(cfg *client.Config) { cfg.Timeout = 100 * time.Millisecond }, follower)
-	ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
-	defer cancel()
-	if _, err := c.Backups().CreateBackup(ctx, &hizov1.CreateBackupRequest{}); !client.IsReason(err, hizov1.ReasonNotLeader) {
-		t.Errorf("nobody leads: %v", err)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		ca := newAuthority(t)
+		follower := newVirtualNode(t, ca, func(context.Context, int) error { return notLeader("") })
+		follower.set(func() { follower.anyMethod = true })
+		c := newClient(t, ca, func(cfg *client.Config) { cfg.Timeout = 100 * time.Millisecond }, follower)
+		ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
+		defer cancel()
+		if _, err := c.Backups().CreateBackup(ctx, &hizov1.CreateBackupRequest{}); !client.IsReason(err, hizov1.ReasonNotLeader) {
+			t.Errorf("nobody leads: %v", err)
+		}
+	})
 }
 
 // If the deadline passes while a node waits for an election, the error still says that there is no
