@@ -33,7 +33,7 @@ import (
 // Expensive validation runs only after the caller is authorized.
 func TestWorkComesAfterTheDecision(t *testing.T) {
 	t.Parallel()
-	c := apitest.Start(t, apitest.Options{})
+	c := apitest.Start(t, apitest.Options{StableLeader: true})
 	ctx := t.Context()
 	c.Vault("ml")
 	c.Put("ml", "db", "f", "x")
@@ -66,7 +66,7 @@ func TestWorkComesAfterTheDecision(t *testing.T) {
 // If an authorized call fails, its audit record is written before the response is sent.
 func TestFailedAttemptsAreAudited(t *testing.T) {
 	t.Parallel()
-	c := apitest.Start(t, apitest.Options{})
+	c := apitest.Start(t, apitest.Options{StableLeader: true})
 	ctx := t.Context()
 	s := c.Engineer
 	c.User("bob")
@@ -178,7 +178,7 @@ func TestSelfServiceHasALowRate(t *testing.T) {
 // This test must include a call for each of those actions.
 func TestAllSelfServiceHasALowRate(t *testing.T) {
 	t.Parallel()
-	c := apitest.Start(t, apitest.Options{Limits: api.Limits{Rates: ratelimit.Config{
+	c := apitest.Start(t, apitest.Options{StableLeader: true, Limits: api.Limits{Rates: ratelimit.Config{
 		Self: limit.Rate{Every: time.Hour, Burst: 3},
 	}}})
 	conn := dial(t, c, c.Leader().ID)
@@ -403,7 +403,7 @@ func TestListsAreReauthorized(t *testing.T) {
 
 func TestOnesOwnPassword(t *testing.T) {
 	t.Parallel()
-	c := apitest.Start(t, apitest.Options{})
+	c := apitest.Start(t, apitest.Options{StableLeader: true})
 	ctx := t.Context()
 	bob := c.User("bob")
 	other := c.Login("bob")
@@ -481,7 +481,7 @@ func TestGuessingByAToken(t *testing.T) {
 // RevokeTokens revokes all credentials of a principal except its password.
 func TestCredentialsDieWithTheTokens(t *testing.T) {
 	t.Parallel()
-	c := apitest.Start(t, apitest.Options{})
+	c := apitest.Start(t, apitest.Options{StableLeader: true})
 	ctx := t.Context()
 	c.User("bob")
 	c.Workload("ml/train", "")

@@ -65,7 +65,9 @@ func checkpointed(t *testing.T, c *apitest.Cluster) {
 // verification.
 func TestExportVerifiesOffline(t *testing.T) {
 	t.Parallel()
-	c := apitest.Start(t, apitest.Options{Options: clustertest.Options{CheckpointEvery: 50 * time.Millisecond}})
+	c := apitest.Start(t, apitest.Options{
+		StableLeader: true, Options: clustertest.Options{CheckpointEvery: 50 * time.Millisecond},
+	})
 	ctx := t.Context()
 	c.Vault("ml")
 	c.Put("ml", "db/main", "password", "hunter2-canary")

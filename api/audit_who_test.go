@@ -33,6 +33,7 @@ import (
 func startRotating(t *testing.T, nodes int) *apitest.Cluster {
 	rotations := rotate.New(rotate.Config{Targets: map[string]target.Target{"generated": generated.New()}})
 	c := apitest.Start(t, apitest.Options{
+		StableLeader: true,
 		Options: clustertest.Options{Nodes: nodes, LeaderTasks: func(string) []cluster.LeaderTask {
 			return []cluster.LeaderTask{rotations.RunLeaderTask}
 		}},

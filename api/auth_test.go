@@ -312,7 +312,7 @@ func TestTokensExpireByClusterTime(t *testing.T) {
 func TestOneWrongClockEndsNoLogin(t *testing.T) {
 	t.Parallel()
 	clocks := map[string]*clustertest.Clock{"n1": {}, "n2": {}, "n3": {}}
-	c := apitest.Start(t, apitest.Options{Options: clustertest.Options{Clocks: clocks}})
+	c := apitest.Start(t, apitest.Options{StableLeader: true, Options: clustertest.Options{Clocks: clocks}})
 	c.Vault("ml")
 	c.Put("ml", "db", "f", "1")
 	leader, others := followers(c)
@@ -399,7 +399,7 @@ func TestGrantMatrix(t *testing.T) {
 func TestRolesAreThoseOfTheDecision(t *testing.T) {
 	t.Parallel()
 	var between atomic.Pointer[func()]
-	c := apitest.Start(t, apitest.Options{Configure: func(conf *api.Config) {
+	c := apitest.Start(t, apitest.Options{StableLeader: true, Configure: func(conf *api.Config) {
 		clock := conf.Clock
 		conf.Clock = func() time.Time {
 			// Periodic tasks read the clock too. Run the hook only when a gRPC call reads it.

@@ -44,7 +44,7 @@ func TestCorrectTime(t *testing.T) {
 func TestCorrectionOpensNoEncryptedVariable(t *testing.T) {
 	t.Parallel()
 	ctx, clock := t.Context(), &clustertest.Clock{}
-	c := apitest.Start(t, apitest.Options{Options: clustertest.Options{Clock: clock}})
+	c := apitest.Start(t, apitest.Options{StableLeader: true, Options: clustertest.Options{Clock: clock}})
 	p := &pipelines{Cluster: c, t: t, owner: c.Engineer, audit: c.User("audrey", "Auditor")}
 	must := func(_ any, err error) {
 		t.Helper()

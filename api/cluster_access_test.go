@@ -87,7 +87,7 @@ func (c *ceremony) enroll(user string) (*hizov1.LoginResponse, error) {
 // survives a leader change and interference by other callers.
 func TestKeyHoldersLetASecurityEngineerIn(t *testing.T) {
 	t.Parallel()
-	c := apitest.Start(t, apitest.Options{})
+	c := apitest.Start(t, apitest.Options{StableLeader: true})
 	ctx := t.Context()
 	right, wrong := newCeremony(t, c), newCeremony(t, c)
 	if have, _, works := right.approve(0); have != 1 || works {
@@ -112,9 +112,8 @@ func TestKeyHoldersLetASecurityEngineerIn(t *testing.T) {
 	if have, others, works := wrong.approve(2); have != 1 || others != 1 || works {
 		t.Errorf("another code: %d approvals, %d others, it works: %t", have, others, works)
 	}
-	if _, err := c.Engineer.Cluster().TransferLeader(ctx, &hizov1.TransferLeaderRequest{}); err != nil {
-		t.Fatal(err)
-	}
+	_, next := followers(c)
+	c.Lead(next[0].ID)
 	if have, _, works := right.approve(1); have != 2 || !works {
 		t.Fatalf("two key holders: %d approvals, the code works: %t", have, works)
 	}

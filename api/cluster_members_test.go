@@ -18,7 +18,7 @@ import (
 // that would lose the quorum is rejected.
 func TestPromoteAndDemote(t *testing.T) {
 	t.Parallel()
-	c := apitest.Start(t, apitest.Options{})
+	c := apitest.Start(t, apitest.Options{StableLeader: true})
 	ctx := t.Context()
 	op := c.User("bob", "Operator")
 	carol := c.User("carol", "SecurityEngineer")
@@ -194,7 +194,7 @@ func decision(d fsm.Decision) string {
 
 func TestMembershipSettings(t *testing.T) {
 	t.Parallel()
-	c := apitest.Start(t, apitest.Options{})
+	c := apitest.Start(t, apitest.Options{StableLeader: true})
 	ctx := t.Context()
 	op, carol := c.User("bob", "Operator"), c.User("carol", "SecurityEngineer")
 	ms := func(d time.Duration) *int64 {
@@ -251,7 +251,7 @@ func TestMembershipSettings(t *testing.T) {
 
 func TestLeadershipTransferTakesEffectOnce(t *testing.T) {
 	t.Parallel()
-	c := apitest.Start(t, apitest.Options{})
+	c := apitest.Start(t, apitest.Options{StableLeader: true})
 	op, first := c.User("bob", "Operator").Cluster(), c.Leader()
 	send := func(what, id, to, problem string) *clustertest.Node {
 		t.Helper()

@@ -282,7 +282,7 @@ func TestInitAndUnseal(t *testing.T) {
 
 func TestFollowersSendToTheLeader(t *testing.T) {
 	t.Parallel()
-	c := apitest.Start(t, apitest.Options{})
+	c := apitest.Start(t, apitest.Options{StableLeader: true})
 	ctx := t.Context()
 	c.Vault("ml")
 	c.Put("ml", "db/main", "password", "hunter2")
@@ -414,7 +414,7 @@ func TestMembership(t *testing.T) {
 // records to the leader. The records name the follower.
 func TestFollowersDenialsAreRecorded(t *testing.T) {
 	t.Parallel()
-	c := apitest.Start(t, apitest.Options{})
+	c := apitest.Start(t, apitest.Options{StableLeader: true})
 	leader := c.Leader()
 	follower := c.Nodes[0]
 	if follower == leader {

@@ -356,7 +356,7 @@ func TestHTTPAtFollowers(t *testing.T) {
 	t.Parallel()
 	for _, splice := range []bool{false, true} {
 		t.Run(fmt.Sprint("splice=", splice), func(t *testing.T) {
-			c := apitest.Start(t, apitest.Options{Splice: splice})
+			c := apitest.Start(t, apitest.Options{StableLeader: true, Splice: splice})
 			_, others := followers(c)
 			for _, h2 := range []bool{false, true} {
 				w := web{t: t, c: c, node: others[0].ID, token: c.Engineer.Token, h2: h2}

@@ -16,6 +16,7 @@ import (
 	"github.com/hizo/hizo/api/apitest"
 	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/cluster/clustertest"
 )
 
 // farAway is a listener whose clients appear to be on another machine, proxied by a follower.
@@ -53,10 +54,11 @@ func TestWebPort(t *testing.T) {
 		})
 	}
 	c := apitest.Start(t, apitest.Options{
+		Options:   clustertest.Options{Nodes: 1},
 		Limits:    api.Limits{RequestReadTimeout: time.Second},
 		Configure: func(c *api.Config) { c.Web = &api.WebConfig{Origin: "http://localhost", Handler: page} },
 	})
-	leader, _ := followers(c)
+	leader := c.Leader()
 	send := func(far bool, request string) string {
 		l, err := net.Listen("tcp", "127.0.0.1:0")
 		if err != nil {

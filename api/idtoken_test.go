@@ -35,7 +35,7 @@ type idSite struct {
 
 func startIDSite(t *testing.T, nodes int) *idSite {
 	s := &idSite{t: t}
-	s.Cluster = apitest.Start(t, apitest.Options{Options: clustertest.Options{Nodes: nodes}})
+	s.Cluster = apitest.Start(t, apitest.Options{StableLeader: true, Options: clustertest.Options{Nodes: nodes}})
 	s.web = httptest.NewTLSServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		p := s.served.Load()
 		_, _ = io.WriteString(w, map[string]string{

@@ -32,7 +32,7 @@ type ci struct {
 
 func startCI(t *testing.T) *ci {
 	t.Helper()
-	c := &ci{Cluster: apitest.Start(t, apitest.Options{}), Issuer: issuertest.New(t), t: t}
+	c := &ci{Cluster: apitest.Start(t, apitest.Options{StableLeader: true}), Issuer: issuertest.New(t), t: t}
 	c.audience = fmt.Sprintf("%s%x", hizov1.AudiencePrefix, c.Cluster.ID)
 	c.issuer(&hizov1.Issuer{Name: "ci", Url: c.URL, Keys: c.JWKS()})
 	c.workload("ml/train")
@@ -677,7 +677,9 @@ func TestOutageOfIdentityProviders(t *testing.T) {
 	const budget = 10
 	limits := api.Limits{}
 	limits.Rates.Anonymous.Address = limit.Rate{Every: time.Hour, Burst: budget}
-	c := &ci{Cluster: apitest.Start(t, apitest.Options{Limits: limits}), Issuer: issuertest.New(t), t: t}
+	c := &ci{
+		Cluster: apitest.Start(t, apitest.Options{StableLeader: true, Limits: limits}), Issuer: issuertest.New(t), t: t,
+	}
 	c.User("bob")
 	c.issuer(&hizov1.Issuer{Name: "ci", Url: c.URL, Ca: c.CA, AllowLocal: true})
 	sso := &ssoFixture{Cluster: c.Cluster, t: t, idp: issuertest.NewProvider(t)}

@@ -107,7 +107,7 @@ func TestVaultKeyRotation(t *testing.T) {
 // request.
 func TestKeysOnDemand(t *testing.T) {
 	t.Parallel()
-	c := apitest.Start(t, apitest.Options{})
+	c := apitest.Start(t, apitest.Options{StableLeader: true})
 	c.Vault("ml")
 	c.Put("ml", "db", "password", "hunter2")
 	finished := func(subject string) {

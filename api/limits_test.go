@@ -28,6 +28,7 @@ import (
 	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/ratelimit"
+	"github.com/hizo/hizo/cluster/clustertest"
 	"github.com/hizo/hizo/crypto/hybrid"
 	"github.com/hizo/hizo/fsm"
 	"github.com/hizo/hizo/transport/limit"
@@ -54,7 +55,7 @@ func bearer(ctx context.Context, token string) context.Context {
 
 func TestSizesAndCounts_Slow(t *testing.T) {
 	t.Parallel()
-	c := apitest.Start(t, apitest.Options{})
+	c := apitest.Start(t, apitest.Options{StableLeader: true})
 	ctx := t.Context()
 	c.Vault("ml")
 	c.Put("ml", "db/main", "password", "x")
@@ -219,7 +220,7 @@ func TestHostileMessages(t *testing.T) {
 func TestRatesAndStreams(t *testing.T) {
 	t.Parallel()
 	const handshake = 2 * time.Second
-	c := apitest.Start(t, apitest.Options{Limits: api.Limits{
+	c := apitest.Start(t, apitest.Options{Options: clustertest.Options{Nodes: 1}, Limits: api.Limits{
 		Rates: ratelimit.Config{
 			Principal: limit.Rate{Every: time.Hour, Burst: 60},
 			Denials:   limit.Rate{Every: time.Hour, Burst: 3},

@@ -207,7 +207,7 @@ func TestOverviewNamesNodeFaultsWhileTheyLast_Slow(t *testing.T) {
 	broken.Clear()
 	awaitItems(t, c)
 
-	must(admin.TransferLeader(ctx, &hizov1.TransferLeaderRequest{Node: "n1"}))
+	c.Lead("n1")
 	skewed.Advance(-time.Minute)
 	awaitItems(t, c, "node.clock-skew:n2")
 	skewed.Advance(time.Minute)
@@ -236,16 +236,12 @@ func TestOverviewNamesNodeFaultsWhileTheyLast_Slow(t *testing.T) {
 // The status still lists a tampered node after that node stops leading, and after it restarts.
 func TestTamperedNodesAreListedUnderAnyLeader(t *testing.T) {
 	t.Parallel()
-	c := apitest.Start(t, apitest.Options{Options: clustertest.Options{Nodes: 3}})
-	lead := func(id string) {
-		must(c.Engineer.Cluster().TransferLeader(t.Context(), &hizov1.TransferLeaderRequest{Node: id}))
-		c.Await(id+" as the leader", func() bool { return c.Leader().ID == id })
-	}
-	lead("n1")
+	c := apitest.Start(t, apitest.Options{StableLeader: true, Options: clustertest.Options{Nodes: 3}})
+	c.Lead("n1")
 	if c.Leader().Term().VerifyMAC(fsm.Link{User: "bob"}, nil) == nil {
 		t.Fatal("a record without a MAC was accepted")
 	}
-	lead("n2")
+	c.Lead("n2")
 	awaitItems(t, c, "node.tampered:n1")
 	c.Kill(c.Nodes[0])
 	c.Restart(c.Nodes[0])

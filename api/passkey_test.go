@@ -227,7 +227,7 @@ func signedRecord(t *testing.T, c *apitest.Cluster, action string) *hizov1.Audit
 
 func TestPasskeyOverFailOver(t *testing.T) {
 	t.Parallel()
-	c := apitest.Start(t, apitest.Options{})
+	c := apitest.Start(t, apitest.Options{StableLeader: true})
 	bob, key := webEngineer(c)
 	put := func(value string) webCall {
 		return webCallOf(hizov1.NewSecretServiceClient, hizov1.SecretServiceClient.Update,
@@ -239,6 +239,7 @@ func TestPasskeyOverFailOver(t *testing.T) {
 	endsWith(t, "another value", put("thief")(change), "another request")
 	endsWith(t, "put", put("canary")(change), "")
 	c.Kill(c.Leader())
+	c.StabilizeLeader()
 	endsWith(t, "replay", reveal(used), "used before")
 	endsWith(t, "a challenge of the old leader", reveal(unused), "")
 	endsWith(t, "put again", put("canary")(change), "")

@@ -35,7 +35,8 @@ func startPipelines(t *testing.T) *pipelines {
 	t.Helper()
 	p := &pipelines{t: t}
 	c := apitest.Start(t, apitest.Options{
-		Wrap: func(_ string, n api.Node) api.Node { return &faulty{Node: n, fault: &p.fault} },
+		StableLeader: true,
+		Wrap:         func(_ string, n api.Node) api.Node { return &faulty{Node: n, fault: &p.fault} },
 		// Raise the rate limit on denials, because the tests expect an audit record for each
 		// denial. Denials above the limit would only increment a counter.
 		Limits: api.Limits{Rates: ratelimit.Config{Denials: limit.Rate{Every: 1, Burst: 1 << 20}}},

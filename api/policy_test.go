@@ -11,7 +11,7 @@ import (
 
 func TestPolicies(t *testing.T) {
 	t.Parallel()
-	c := apitest.Start(t, apitest.Options{})
+	c := apitest.Start(t, apitest.Options{StableLeader: true})
 	ctx := t.Context()
 	p := c.Engineer.Policies()
 	c.Vault("ml")

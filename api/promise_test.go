@@ -56,7 +56,8 @@ func TestNothingLeavesUnrecorded(t *testing.T) {
 	t.Parallel()
 	var wrong atomic.Pointer[New]
 	c := apitest.Start(t, apitest.Options{
-		Wrap: func(_ string, n api.Node) api.Node { return &faulty{Node: n, fault: &wrong} },
+		StableLeader: true,
+		Wrap:         func(_ string, n api.Node) api.Node { return &faulty{Node: n, fault: &wrong} },
 	})
 	c.Vault("ml")
 	c.Put("ml", "db/main", "password", "hunter2")

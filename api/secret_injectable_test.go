@@ -24,7 +24,7 @@ func TestInjectableSecrets(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	c := apitest.Start(t, apitest.Options{})
+	c := apitest.Start(t, apitest.Options{StableLeader: true})
 	for _, vault := range []string{"ml", "ml-2", "web"} {
 		c.Vault(vault)
 		for _, path := range []string{"a", "b", "c"} {

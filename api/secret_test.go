@@ -18,7 +18,7 @@ import (
 
 func TestVersionsOfASecret(t *testing.T) {
 	t.Parallel()
-	c := apitest.Start(t, apitest.Options{})
+	c := apitest.Start(t, apitest.Options{StableLeader: true})
 	ctx := t.Context()
 	s := c.Engineer.Secrets()
 	put := func(value string, cas *uint32) (uint32, error) {
@@ -133,7 +133,8 @@ func TestConcurrentPutsToOnePath(t *testing.T) {
 	})
 	var hook atomic.Pointer[New]
 	c := apitest.Start(t, apitest.Options{
-		Wrap: func(_ string, n api.Node) api.Node { return &faulty{Node: n, fault: &hook} },
+		StableLeader: true,
+		Wrap:         func(_ string, n api.Node) api.Node { return &faulty{Node: n, fault: &hook} },
 	})
 	ctx := t.Context()
 	c.Vault("ml")

@@ -58,7 +58,7 @@ func TestFollowersHoldCallsDuringAnElection(t *testing.T) {
 // Both the number of calls that wait for a leader and their waiting time are limited.
 func TestHeldCallsAreBounded(t *testing.T) {
 	t.Parallel()
-	c := apitest.Start(t, apitest.Options{Limits: api.Limits{Wait: 50 * time.Millisecond, Waits: 1}})
+	c := apitest.Start(t, apitest.Options{StableLeader: true, Limits: api.Limits{Wait: 50 * time.Millisecond, Waits: 1}})
 	leader, others := followers(c)
 	users := hizov1.NewAuthServiceClient(dial(t, c, others[0].ID))
 	// The client wrongly reports that the leader is unreachable. The response must still name that
@@ -128,7 +128,8 @@ func TestSleepingLeaderRejectsNoClient(t *testing.T) {
 	t.Parallel()
 	sleeps := map[string]*atomic.Bool{"n1": {}, "n2": {}, "n3": {}}
 	c := apitest.Start(t, apitest.Options{
-		Wrap: func(id string, n api.Node) api.Node { return &sleeper{n, sleeps[id]} },
+		StableLeader: true,
+		Wrap:         func(id string, n api.Node) api.Node { return &sleeper{n, sleeps[id]} },
 	})
 	leader, others := followers(c)
 	sleeps[others[0].ID].Store(true)

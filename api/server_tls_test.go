@@ -216,7 +216,8 @@ func TestWrongClockRotatesTheServingKeyOnce(t *testing.T) {
 	t.Parallel()
 	clock := &clustertest.Clock{}
 	c := apitest.Start(t, apitest.Options{
-		Options: clustertest.Options{Clocks: map[string]*clustertest.Clock{"n3": clock}},
+		StableLeader: true,
+		Options:      clustertest.Options{Clocks: map[string]*clustertest.Clock{"n3": clock}},
 	})
 	keys := c.Nodes[2].Keys()
 	seen := map[[32]byte]bool{keys.ServingKey(): true}
@@ -253,7 +254,9 @@ func TestInitSaysThatTheHSMFailed(t *testing.T) {
 
 func TestFollowerLearnsOfLogins(t *testing.T) {
 	t.Parallel()
-	c := apitest.Start(t, apitest.Options{Configure: func(c *api.Config) { c.Limits.Credit = 40 * time.Millisecond }})
+	c := apitest.Start(t, apitest.Options{
+		StableLeader: true, Configure: func(c *api.Config) { c.Limits.Credit = 40 * time.Millisecond },
+	})
 	guesser, user := &net.Dialer{
 		LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 0, 8)},
 	}, &net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 0, 9)}}
@@ -324,7 +327,7 @@ func withLogin(ctx context.Context, c *apitest.Cluster, _ int) error {
 func newClients(
 	t testing.TB, tokens *slowTokens, count int, pause time.Duration, call newClient,
 ) (each []time.Duration, all time.Duration) {
-	c := apitest.Start(t, apitest.Options{Options: clustertest.Options{OpenSeal: tokens.open}})
+	c := apitest.Start(t, apitest.Options{StableLeader: true, Options: clustertest.Options{OpenSeal: tokens.open}})
 	each = make([]time.Duration, count)
 	tokens.calls.Store(0)
 	began := time.Now()

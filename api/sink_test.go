@@ -78,7 +78,8 @@ func newSinkLab(t *testing.T, opts clustertest.Options) *sinkLab {
 		return []cluster.LeaderTask{engines[id].RunLeaderTask}
 	}
 	l.Cluster = apitest.Start(t, apitest.Options{
-		Options: opts, Configure: func(c *api.Config) { c.Sinks = engines[c.Node.ID()] },
+		StableLeader: true,
+		Options:      opts, Configure: func(c *api.Config) { c.Sinks = engines[c.Node.ID()] },
 	})
 	return l
 }

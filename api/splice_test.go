@@ -18,7 +18,7 @@ import (
 func TestClientsOfAFollowerKeepTheirAddress(t *testing.T) {
 	t.Parallel()
 	wide := limit.Rate{Every: 1, Burst: 1 << 20}
-	c := apitest.Start(t, apitest.Options{Splice: true, Limits: api.Limits{Rates: ratelimit.Config{
+	c := apitest.Start(t, apitest.Options{StableLeader: true, Splice: true, Limits: api.Limits{Rates: ratelimit.Config{
 		Anonymous: limit.LimiterConfig{
 			Address: limit.Rate{Every: time.Hour, Burst: 20}, Pair: wide, Account: wide, Total: wide,
 		},

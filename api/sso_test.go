@@ -11,6 +11,7 @@ import (
 	"github.com/hizo/hizo/api/apitest"
 	"github.com/hizo/hizo/api/auth"
 	"github.com/hizo/hizo/api/auth/issuer/issuertest"
+	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/hizov1"
 )
 
@@ -28,8 +29,9 @@ func newSSOFixture(t *testing.T) *ssoFixture {
 	w := &ssoFixture{t: t, idp: issuertest.NewProvider(t)}
 	w.idp.Now = func() time.Time { return time.Now().Add(time.Duration(w.ahead.Load())) }
 	w.Cluster = apitest.Start(t, apitest.Options{
-		Configure: func(c *api.Config) { c.Clock = w.idp.Now },
-		Wrap:      func(_ string, n api.Node) api.Node { return fullDisks{n, &w.full} },
+		StableLeader: true,
+		Configure:    func(c *api.Config) { c.Clock = w.idp.Now },
+		Wrap:         func(_ string, n api.Node) api.Node { return fullDisks{n, &w.full} },
 	})
 	must(w.Engineer.SSO().PutProvider(t.Context(), w.settings()))
 	return w
@@ -214,7 +216,14 @@ func TestSSOTicketOutlivesTheLeaderAndGivesOneToken(t *testing.T) {
 	must(w.login("b", w.link(w.Engineer, "bob", true)))
 	used, open := must(w.begin("")), must(w.begin(""))
 	w.full.Store(true)
-	w.rejected(hizov1.ReasonDiskFull, errorOf(w.approve(used, "b")))
+	// Call the leader directly, because the client would retry until its deadline.
+	w.idp.ReplyToken(map[string]any{"sub": "b"})
+	w.ahead.Add(int64(5 * time.Second))
+	_, err := hizov1.NewSSOServiceClient(dial(t, w.Cluster, w.Leader().ID)).LoginDevice(
+		client.WithRequestID(t.Context(), client.NewRequestID()), &hizov1.LoginDeviceRequest{Ticket: used.GetTicket()})
+	if reasonOf(err) != hizov1.ReasonDiskFull {
+		t.Errorf("a login while the disks are full: %v", err)
+	}
 	w.full.Store(false)
 	must(w.approve(used, "the provider is not asked again"))
 	w.rejected("ended already", errorOf(w.approve(used, "b")))

@@ -41,7 +41,8 @@ func newGroupFixture(t *testing.T, nodes int) *groupFixture {
 	}
 	w.idp.Now = w.clock.Now
 	w.Cluster = apitest.Start(t, apitest.Options{
-		Options: clustertest.Options{Nodes: nodes, Clock: w.clock},
+		StableLeader: true,
+		Options:      clustertest.Options{Nodes: nodes, Clock: w.clock},
 		Leases: func(string) *lease.Engine {
 			return lease.New(lease.Config{
 				Users: map[string]target.Users{"postgresql": postgres.NewUsers()}, MinInterval: 10 * time.Millisecond,

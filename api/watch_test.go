@@ -707,8 +707,9 @@ func TestFailingFollowerClosesWatches(t *testing.T) {
 	t.Parallel()
 	var stalled, full atomic.Bool
 	c := apitest.Start(t, apitest.Options{
-		Limits: api.Limits{LeaderlessWatch: time.Second},
-		Wrap:   func(_ string, n api.Node) api.Node { return failing{n, &stalled, &full} },
+		StableLeader: true,
+		Limits:       api.Limits{LeaderlessWatch: time.Second},
+		Wrap:         func(_ string, n api.Node) api.Node { return failing{n, &stalled, &full} },
 	})
 	c.Vault("ml")
 	caughtUp(c)
@@ -761,7 +762,9 @@ func (n uninformed) LeaderPosition(ctx context.Context) (uint64, error) {
 func TestLaggingFollowerRejectsNoToken(t *testing.T) {
 	t.Parallel()
 	var behind atomic.Bool
-	c := apitest.Start(t, apitest.Options{Wrap: func(_ string, n api.Node) api.Node { return uninformed{n, &behind} }})
+	c := apitest.Start(t, apitest.Options{
+		StableLeader: true, Wrap: func(_ string, n api.Node) api.Node { return uninformed{n, &behind} },
+	})
 	gone := c.User("gone")
 	if _, err := gone.Auth().Logout(t.Context(), &hizov1.LogoutRequest{}); err != nil {
 		t.Fatal(err)

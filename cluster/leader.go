@@ -154,6 +154,9 @@ func (n *Node) TermBegun() bool {
 	return n.IsLeader() && n.begun.Load() == n.replica.Raft.CurrentTerm()
 }
 
+// OverrideTimeouts sets Raft's timeouts to d, for tests. If d is 0, it restores the profile's.
+func (n *Node) OverrideTimeouts(d time.Duration) error { return n.replica.OverrideTimeouts(d) }
+
 // VerifyLeader confirms with a majority that this node still leads, and returns *NotLeaderError if
 // not. It costs one round of heartbeats.
 func (n *Node) VerifyLeader(ctx context.Context) error {

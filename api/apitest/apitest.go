@@ -47,6 +47,9 @@ type Options struct {
 	Limits    api.Limits  // defaults to high limits, because all test clients share one address
 	Passwords auth.Params // defaults to FastPasswords
 
+	// StableLeader calls StabilizeLeader once the cluster is ready. Set it if the test assumes that
+	// the leader changes only when the test changes it.
+	StableLeader bool
 	// Splice makes followers proxy client connections to the leader, like hizod's clients.splice
 	// setting.
 	Splice bool
@@ -151,6 +154,9 @@ func Start(t testing.TB, opts Options) *Cluster {
 		}
 		return true
 	})
+	if opts.StableLeader && len(c.Nodes) > 1 {
+		c.StabilizeLeader()
+	}
 	c.Engineer = c.enroll("alice", code.Reveal())
 	for _, role := range []string{"Operator", "Auditor"} {
 		c.must(c.Engineer.Identities().GrantRole(t.Context(), &hizov1.RoleRequest{Role: role, Name: "alice"}))
@@ -289,6 +295,19 @@ func (c *Cluster) Addrs() []string {
 
 // Addr returns the client API address of a node.
 func (c *Cluster) Addr(id string) string { return c.addrs[id] }
+
+// Lead makes a node the leader, through the API. It retries, because a leadership transfer can time
+// out on a busy machine.
+func (c *Cluster) Lead(id string) {
+	c.T.Helper()
+	c.Await(id+" as the leader", func() bool {
+		_, err := c.Engineer.Cluster().TransferLeader(c.T.Context(), &hizov1.TransferLeaderRequest{Node: id})
+		if err != nil {
+			c.T.Logf("transfer leadership to %s: %v", id, err)
+		}
+		return err == nil && c.Leader().ID == id
+	})
+}
 
 // Client returns an unauthenticated client that knows all nodes.
 func (c *Cluster) Client() *client.Client { return c.connect(client.Config{Addrs: c.Addrs()}) }

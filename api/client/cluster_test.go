@@ -97,7 +97,9 @@ func TestSlowLoginAtNodesThatPassClientsOn_Slow(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts a cluster")
 	}
-	c := apitest.Start(t, apitest.Options{Splice: true, Passwords: auth.Params{Memory: 64 << 10, Time: 10, Threads: 1}})
+	c := apitest.Start(t, apitest.Options{
+		StableLeader: true, Splice: true, Passwords: auth.Params{Memory: 64 << 10, Time: 10, Threads: 1},
+	})
 	var repeated bytes.Buffer
 	cl, err := client.New(client.Config{
 		Addrs: c.Addrs(), CA: c.CA, SuspectAfter: 100 * time.Millisecond,
@@ -124,7 +126,7 @@ func TestPlannedChangesFailNoCall(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts a cluster")
 	}
-	c := apitest.Start(t, apitest.Options{})
+	c := apitest.Start(t, apitest.Options{StableLeader: true})
 	c.Vault("ml")
 	const clients = 4
 	var done sync.WaitGroup

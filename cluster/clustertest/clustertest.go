@@ -116,6 +116,7 @@ type Cluster struct {
 	Shares []shares.Share
 	opts   Options
 	dir    string
+	stable bool       // whether StabilizeLeader is in effect
 	mu     sync.Mutex // guards Node.addr
 }
 
@@ -361,6 +362,43 @@ func (c *Cluster) AwaitReady() {
 	})
 }
 
+// stableTimeout is Raft's timeout after StabilizeLeader.
+const stableTimeout = 10 * time.Second
+
+// StabilizeLeader lengthens Raft's timeouts on all nodes, so that no election starts when a
+// busy machine pauses the test process. Leadership transfers still work. The normal timeouts return
+// when Stop or Kill leaves the cluster without a leader. Any other loss of the leader or of the
+// quorum takes 10 to 20 s to be noticed.
+func (c *Cluster) StabilizeLeader() {
+	c.T.Helper()
+	ctx, cancel := c.context()
+	defer cancel()
+	c.Await("a stable leader", func() bool {
+		leader := c.Leader()
+		c.setTimeouts(stableTimeout)
+		if leader.VerifyLeader(ctx) != nil { // an election had already begun
+			c.setTimeouts(0)
+		}
+		return c.stable
+	})
+}
+
+func (c *Cluster) setTimeouts(d time.Duration) {
+	c.stable = d != 0
+	for _, n := range c.Running() {
+		if err := n.OverrideTimeouts(d); err != nil {
+			c.T.Errorf("set the timeouts of %s: %v", n.ID, err)
+		}
+	}
+}
+
+// allowElection ends StabilizeLeader if no running node leads.
+func (c *Cluster) allowElection() {
+	if c.stable && !slices.ContainsFunc(c.Running(), (*Node).IsLeader) {
+		c.setTimeouts(0)
+	}
+}
+
 func ready(s cluster.Status, id string, share bool) bool {
 	for _, m := range s.Members {
 		if m.ID == id {
@@ -395,6 +433,7 @@ func (c *Cluster) Stop(n *Node) {
 	ctx, cancel := c.context()
 	defer cancel()
 	n.stop(ctx)
+	c.allowElection()
 }
 
 // Kill stops a node as SIGKILL would: without a leadership transfer, and without flushing its state
@@ -419,6 +458,7 @@ func (c *Cluster) Kill(n *Node) {
 	ctx, cancel := context.WithCancel(context.Background())
 	cancel()
 	n.stop(ctx)
+	c.allowElection()
 	if err = errors.Join(err, os.RemoveAll(state), os.Rename(aside, state)); err != nil {
 		c.T.Fatalf("kill %s: %v", n.ID, err)
 	}
@@ -516,6 +556,9 @@ func (c *Cluster) TryRestart(n *Node) error {
 		return errors.Join(err, n.Mux.Close(), n.Seal.Close())
 	}
 	n.running = true
+	if c.stable { // the leader sends heartbeats less often than the normal timeout requires
+		return n.OverrideTimeouts(stableTimeout)
+	}
 	return nil
 }
 

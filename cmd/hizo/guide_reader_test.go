@@ -56,6 +56,7 @@ func newReader(t *testing.T, threeNodes bool, adjust func(*apitest.Options)) *re
 	}
 	rotations := rotate.New(rotate.Config{Targets: map[string]target.Target{"postgresql": postgres.New()}})
 	opts := apitest.Options{
+		StableLeader: true,
 		Options: clustertest.Options{Nodes: nodes, LeaderTasks: func(string) []cluster.LeaderTask {
 			return []cluster.LeaderTask{rotations.RunLeaderTask}
 		}},

@@ -84,6 +84,7 @@ func TestClusterScripts(t *testing.T) {
 		Targets: map[string]target.Target{"generated": generated.New(), "postgresql": postgres.New()},
 	})
 	c := apitest.Start(t, apitest.Options{
+		StableLeader: true,
 		Options: clustertest.Options{
 			LeaderTasks: func(string) []cluster.LeaderTask { return []cluster.LeaderTask{rotations.RunLeaderTask} },
 		},

@@ -54,6 +54,7 @@ type Replica struct {
 	stalled    atomic.Pointer[error] // result of Stalled
 
 	reconfiguring sync.Mutex // held by Reconfigure
+	fixedTimeouts bool       // set by OverrideTimeouts; guarded by reconfiguring
 }
 
 // Open opens the storage in cfg.DataDir, and creates it if necessary. It does not start Raft. The

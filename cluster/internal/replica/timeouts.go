@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"cmp"
 	"math/bits"
 	"reflect"
 	"sync/atomic"
@@ -45,6 +46,9 @@ func (r *Replica) scaleTimeouts(starved bool) {
 		factor = timeoutFactor
 	}
 	r.Reconfigure(func(c *raft.Config) {
+		if r.fixedTimeouts {
+			return
+		}
 		c.LeaderLeaseTimeout = factor * r.raftConfig.LeaderLeaseTimeout
 		c.ElectionTimeout = factor * r.raftConfig.ElectionTimeout
 		// Raise HeartbeatTimeout only on followers. A leader derives its heartbeat interval from
@@ -53,6 +57,23 @@ func (r *Replica) scaleTimeouts(starved bool) {
 			c.HeartbeatTimeout *= factor
 		}
 	})
+}
+
+// OverrideTimeouts sets Raft's heartbeat, election and lease timeouts to d, for tests. If d is 0, it
+// restores the profile's timeouts. A follower applies them at once, but a leader first waits for
+// its current lease to expire.
+func (r *Replica) OverrideTimeouts(d time.Duration) error {
+	r.Reconfigure(func(c *raft.Config) {
+		r.fixedTimeouts = true
+		c.LeaderLeaseTimeout = cmp.Or(d, r.raftConfig.LeaderLeaseTimeout)
+	})
+	r.reconfiguring.Lock()
+	defer r.reconfiguring.Unlock()
+	r.fixedTimeouts = d != 0
+	c := r.Raft.ReloadableConfig()
+	c.HeartbeatTimeout = cmp.Or(d, r.raftConfig.HeartbeatTimeout)
+	c.ElectionTimeout = cmp.Or(d, r.raftConfig.ElectionTimeout)
+	return r.Raft.ReloadConfig(c) // unlike Reconfigure, this restarts the running heartbeat timer
 }
 
 // Reconfigure changes the configuration of the running Raft instance.
