@@ -3,8 +3,8 @@ package main
 import (
 	"flag"
 	"fmt"
-	"net"
 	"path/filepath"
+	"strings"
 	"testing"
 
 	"github.com/rogpeppe/go-internal/testscript"
@@ -14,6 +14,7 @@ import (
 	"github.com/hizo/hizo/cluster/target"
 	"github.com/hizo/hizo/cluster/target/postgres"
 	"github.com/hizo/hizo/cluster/target/servertest"
+	"github.com/hizo/hizo/transport/freeport"
 )
 
 var withSlurm = flag.Bool("slurm", false, "run TestSlurm, which needs root and Debian's slurm-wlm")
@@ -34,12 +35,7 @@ func TestSlurm(t *testing.T) {
 	testscript.Run(t, testscript.Params{Dir: "testdata/slurm", Setup: func(env *testscript.Env) error {
 		env.Setenv("GUIDE", guide)
 		for i := range 3 {
-			free, err := net.Listen("tcp", "127.0.0.1:0")
-			if err != nil {
-				return err
-			}
-			defer free.Close()
-			env.Setenv(fmt.Sprint("PORT", i), fmt.Sprint(free.Addr().(*net.TCPAddr).Port))
+			env.Setenv(fmt.Sprint("PORT", i), strings.TrimPrefix(freeport.Addr(), "127.0.0.1:"))
 		}
 		return leaseScript(c, pg, env)
 	}})

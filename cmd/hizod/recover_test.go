@@ -26,14 +26,7 @@ func TestUnfinishedRecoveryNeedsConfirmation(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	down, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	address := down.Addr().String()
-	if err := down.Close(); err != nil {
-		t.Fatal(err)
-	}
+	const address = "127.0.0.1:1" // nothing listens there
 	defer back.Close()
 	begun := fsm.Recovered{By: "alice", Reason: "fire", Abandoned: []string{"n2", "n3"}}
 	for name, test := range map[string]struct {

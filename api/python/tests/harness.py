@@ -1,6 +1,7 @@
 """A real cluster and real agents for tests. The programs come from HIZO_BIN, or from the repository's bin/."""
 
 import contextlib
+import fcntl
 import itertools
 import json
 import os
@@ -33,8 +34,16 @@ def unique(prefix):
 
 
 def free_port():
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        return listener.getsockname()[1]
+    """Takes the next port from the counter of transport/freeport, so that no other test chooses it."""
+    with open(os.open(f"/tmp/hizo-next-port-{os.geteuid()}", os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, 0o600), "r+") as counter:
+        fcntl.flock(counter, fcntl.LOCK_EX)
+        first = int(counter.read() or 10000)
+        for port in itertools.chain(range(first, 32000), range(10000, first)):
+            with contextlib.suppress(OSError), socket.create_server(("127.0.0.1", port)):
+                counter.seek(0)
+                print(port + 1, file=counter)
+                return port
+    raise AssertionError("no free port")
 
 
 def until(check, what=""):

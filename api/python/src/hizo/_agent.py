@@ -104,12 +104,13 @@ class Run(Agent):
             "SOCKET_DENIED", message, "keep its command running in the foreground, or start this process with `hizo run`"
         )
 
-    def variables(self) -> dict[str, Secret]:
+    def variables(self, files: bool = False) -> dict[str, Secret]:
+        """With files, includes the values that the run delivers in files and templates."""
         # Nested runs override variables. An empty text stands for a literal value or a path, which must stay.
         inherited = self._path == os.environ.get("HIZO_AGENT")
         overrides = dict(parse_qsl(os.environ.get("HIZO_RUN_OVERRIDES", "") if inherited else "", keep_blank_values=True))
-        request = {"inherit": True, "variables": [{"name": name, "text": text} for name, text in overrides.items() if text]}
-        values = self.request("POST", "/v1/resolve", request)["values"]
+        variables = [{"name": name, "text": text} for name, text in overrides.items() if text]
+        values = self.request("POST", "/v1/resolve", {"inherit": True, "files": files, "variables": variables})["values"]
         return self._with_encrypted(_variables([value for value in values if overrides.get(value["name"]) != ""]))
 
 

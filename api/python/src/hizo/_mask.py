@@ -17,6 +17,7 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 from urllib.parse import quote, quote_plus, unquote
 
+from ._agent import Run
 from ._client import Client
 from ._errors import Error, NotFound
 from ._secret import exported, on_reveal
@@ -59,7 +60,8 @@ def _json_parts(node: object, secret: bool) -> Iterator[str]:
 def _spellings(text: str) -> Iterator[str]:
     """Yields the forms in which a program may print a text."""
     data = text.encode(errors="surrogateescape" if not re.search("[\ud800-\udc7f\udd00-\udfff]", text) else "replace")
-    yield from (text, *text.splitlines(), text.replace("'", "''"), quote(data, safe=""), quote(data), quote_plus(data), data.hex(), data.hex().upper())
+    yield text.replace("'", "''")  # single quotes in YAML and SQL
+    yield from (text, *text.splitlines(), quote(data, safe=""), quote(data), quote_plus(data), data.hex(), data.hex().upper())
     yield from (quoted[1:-1] for quoted in (json.dumps(text), json.dumps(text, ensure_ascii=False), repr(text), repr(data)[1:]))
     for encode in base64.b64encode, base64.urlsafe_b64encode:
         yield encode(data).decode()
@@ -68,8 +70,8 @@ def _spellings(text: str) -> Iterator[str]:
 
 
 def _patterns_of(value: bytes) -> set[str]:
-    patterns: set[str] = set()
-    for part in () if _SETTING.fullmatch(value) else _parts(value.decode(errors="surrogateescape")):
+    patterns = set()
+    for part in _parts(value.decode(errors="surrogateescape")):
         for spelling in _spellings(part) if len(part) >= _MIN_LENGTH else ():
             if len(bare := _LAYOUT.sub("", spelling)) >= _MIN_LENGTH:
                 # Up to 16 pieces of 32 characters or more, so that a truncated value is found too.
@@ -83,6 +85,7 @@ class _Known:
 
     def __init__(self) -> None:
         self.variables: dict[bytes, None] = {}  # they stay in the environment, so they never expire
+        self.credentials: set[bytes] = set()  # masked even if they look like settings
         self._revealed: dict[bytes, int] = {}  # when each value was last revealed
         self._clock = itertools.count()
         self._state: tuple[dict[bytes, set[str]], list[str], int] = {}, [], 0
@@ -100,11 +103,14 @@ class _Known:
         """Returns the patterns, and the length of the longest."""
         by_value, patterns, longest = self._state
         if by_value.keys() != (values := {*self._revealed, *self.variables, *exported.values()}):
-            by_value = {value: by_value.get(value) or _patterns_of(value) for value in values}
+            by_value = {value: by_value.get(value) or self._patterns_of(value) for value in values}
             patterns = list(set().union(*by_value.values()))
             longest = max(map(len, patterns), default=0)
             self._state = by_value, patterns, longest
         return patterns, longest
+
+    def _patterns_of(self, value: bytes) -> set[str]:
+        return set() if _SETTING.fullmatch(value) and value not in self.credentials else _patterns_of(value)
 
 
 _known = _Known()
@@ -263,10 +269,15 @@ def install() -> None:
         sys.stdout, sys.stderr = sys.stdout, sys.stderr
         _mask_logging()
         on_reveal.append(_known.add)
+    for name in os.environ.get("HIZO_MASK_VARIABLES", "").split():
+        _known.credentials.add(value := os.fsencode(os.environ.get(name, "")))
+        _known.variables[value] = None
     if agent := os.environ.get("HIZO_AGENT"):
         try:
             with Client(agent=agent, timeout=_AGENT_TIMEOUT) as client:
-                for secret in client.variables().values():
+                transport = client._transport()
+                served = transport.variables(files=True) if isinstance(transport, Run) else transport.variables()
+                for secret in served.values():
                     _known.variables[secret.reveal_bytes()] = None
         except NotFound:
             pass  # there are no variables

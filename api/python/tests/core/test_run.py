@@ -170,7 +170,7 @@ def test_overrides_of_a_nested_run_stay(job, secret, tmp_path):
 
 def test_a_nested_run_can_drop_the_socket(job):
     nested = [HIZO, "run", "--", HIZO, "run", "--no-socket", "--no-pipeline", "--"]
-    assert run(*nested, "sh", "-c", 'echo "$HIZO_AGENT,$HIZO_NO_SAVED_LOGIN"', env=job.direct()) == ",1"
+    assert run(*nested, "sh", "-c", 'echo "$HIZO_AGENT,${HIZO_NO_SAVED_LOGIN:+1}"', env=job.direct()) == ",1"
 
 
 def test_a_nested_run_without_a_socket_does_not_change_identity(job):
@@ -191,6 +191,37 @@ def test_commands_do_not_use_the_saved_login_of_another_identity(cluster, job, t
     assert "user/admin" in run(*whoami, env=saved)
     with pytest.raises(AssertionError, match="another identity"):
         run(*whoami, env=saved | job.direct())
+    for command in ["logout", "--force"], ["login", "--user", "admin", "--password-stdin"]:
+        with pytest.raises(AssertionError, match="another identity"):
+            run(HIZO, "run", "--", HIZO, *command, stdin=password, env=saved | job.direct())
+    assert "user/admin" in run(HIZO, "whoami", env=saved)
+
+
+def test_a_run_with_its_own_login_hides_an_inherited_agent(job):
+    show = [HIZO, "run", "--no-socket", "--", "sh", "-c", 'echo "$HIZO_AGENT,$HIZO_NO_SAVED_LOGIN"']
+    first, second = (run(*show, env=job.direct() | {"HIZO_AGENT": "/run/other.sock"}) for _ in range(2))
+    assert first.startswith(",")
+    assert first != second  # a pickle from one run does not bring its login into the other
+
+
+@pytest.mark.parametrize("socket", [[], ["--no-socket"]], ids=["socket", "no-socket"])
+def test_mask_covers_log_files(cluster, tmp_path, socket):
+    secret = unique("ml/mask")
+    cluster.put(secret, var="var-one", fil="fil-one", tpl="tpl-one", LR="0.001", PASSWORD="3.14159")
+    job = cluster.job(secret)
+    (tmp_path / "t.json").write_text(f'"hizo://{secret}#tpl"')
+    (tmp_path / "env").write_text("".join(f"{n}=hizo://{secret}#{n}\n" for n in ("var", "LR", "PASSWORD")) + "A_KEY=lit-one")
+    code = """if True:
+        import logging, os, hizo
+        logging.basicConfig(filename="log", format="%(message)s")
+        logging.error(",".join(os.environ[name] for name in ("var", "A_KEY", "PASSWORD", "LR")))
+        logging.error(",".join(open(os.environ[name]).read() for name in ("FIL", "TPL")))
+    """
+    flags = f"--mask --no-pipeline --env-file=env --secret-file=FIL=hizo://{secret}#fil --template=TPL=t.json".split()
+    run(HIZO, "run", *flags, *socket, "--", sys.executable, "-c", code, env=job.direct(), cwd=tmp_path)
+    variables, files = (tmp_path / "log").read_text().splitlines()
+    assert variables == "****,****,****,0.001"
+    assert socket or files == '****,"****"'
 
 
 def test_no_pipeline_limits_the_socket(job, secret, tmp_path):

@@ -257,6 +257,7 @@ def test_ray(project, request, through):
         step = "lambda: app.train('', os.environ['DB_PASSWORD'])"
         Path("job.py").write_text(f"import app, os, ray; ray.init({hook}); ray.get(ray.remote({step}).remote())")
     ports = f"--port {free_port()} --dashboard-port {port} --dashboard-agent-listen-port {free_port()}"
+    ports += " --min-worker-port 7000 --max-worker-port 7999"  # the default range includes those of free_port
     small = "--num-cpus 1 --object-store-memory 80000000 --disable-usage-stats"
     token = sh("ray get-auth-token --generate 2>/dev/null")
     os.environ.update(RAY_raylet_start_wait_time_s=str(PATIENCE), RAY_worker_register_timeout_seconds=str(PATIENCE))

@@ -28,7 +28,9 @@ func (s *Session) QueryNodes(ctx context.Context) ([]NodeStatus, error) {
 	if err != nil {
 		return nil, err
 	}
-	cfg.Token = client.TokenFile(path)
+	if s.CheckSavedLogin() == nil { // nodes also report their status without a token
+		cfg.Token = client.TokenFile(path)
+	}
 	all, err := client.New(cfg)
 	if err != nil {
 		return nil, err

@@ -123,8 +123,17 @@ func (s *Session) ReadCA() ([]byte, error) {
 func (s *Session) UseCA(ca []byte) { s.caOnce.Do(func() { s.ca = ca }) }
 
 // NoSavedLoginVariable is set by a `hizo run` that has a login of its own, or no socket. Commands and
-// the Python package then do not use the saved login, which may belong to another identity.
+// the Python package then do not use the saved login, which may belong to another identity. The
+// value differs between logins, so that the package can tell them apart.
 const NoSavedLoginVariable = "HIZO_NO_SAVED_LOGIN"
+
+// CheckSavedLogin returns an error if the command would use or replace the saved login, and must not.
+func (s *Session) CheckSavedLogin() error {
+	if s.Flags.TokenFile == "" && os.Getenv(NoSavedLoginVariable) != "" {
+		return errors.New("inside this `hizo run`, the saved login is not used, because it may belong to another identity: pass --token-file, or unset " + NoSavedLoginVariable)
+	}
+	return nil
+}
 
 // Connect returns a client that authenticates with the token file. It contacts the cluster only if
 // a person's login is due for renewal.
@@ -132,8 +141,8 @@ func (s *Session) Connect() (*client.Client, error) {
 	if s.Client != nil {
 		return s.Client, nil
 	}
-	if s.Flags.TokenFile == "" && os.Getenv(NoSavedLoginVariable) != "" {
-		return nil, errors.New("inside this `hizo run`, the saved login is not used, because it may belong to another identity: pass --token-file, or unset " + NoSavedLoginVariable)
+	if err := s.CheckSavedLogin(); err != nil {
+		return nil, err
 	}
 	cfg, err := s.Config()
 	if err != nil {

@@ -173,5 +173,7 @@ func (s *Server) resolve(ctx context.Context, req sockapi.Request, wants []value
 		set.Wipe()
 		return nil, sockapi.Denied("the enclosing `hizo run` does not run this pipeline: pass --no-socket to log in again")
 	}
-	return set.Only(func(variable string) bool { return asked(variable) || !slices.Contains(s.Hidden, variable) }), nil
+	return set.Only(func(variable string) bool {
+		return req.Files || asked(variable) || !slices.Contains(s.Hidden, variable)
+	}), nil
 }

@@ -20,6 +20,8 @@ type Request struct {
 	Variables []Variable `json:"variables"`
 	// Inherit also asks for the variables of the run that serves the socket.
 	Inherit bool `json:"inherit,omitempty"`
+	// Files, with Inherit, also asks for the values that the run delivers in files and templates.
+	Files bool `json:"files,omitempty"`
 	// Pipeline, if not nil, is the pipeline (VAULT/NAME) that this run must have. "" means any.
 	Pipeline *string `json:"pipeline,omitempty"`
 }

@@ -3,6 +3,7 @@ package login
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -53,7 +54,7 @@ func (c *Cmd) Run(s *cli.Session) error {
 	if err == nil && !c.hasMethod() {
 		err = c.chooseMethod(s, t)
 	}
-	if err != nil {
+	if err = cmp.Or(s.CheckSavedLogin(), err); err != nil {
 		return err
 	}
 	cfg := t.cfg

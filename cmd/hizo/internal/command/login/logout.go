@@ -1,6 +1,7 @@
 package login
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"os"
@@ -35,7 +36,7 @@ func (c *LogoutCmd) Run(s *cli.Session) error {
 		return s.ShowNote(revoked, "the leases of this job are revoked")
 	}
 	path, err := s.TokenPath()
-	if err != nil {
+	if err = cmp.Or(s.CheckSavedLogin(), err); err != nil {
 		return err
 	}
 	revoked, err := c.revoke(s)

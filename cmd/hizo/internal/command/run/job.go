@@ -143,9 +143,7 @@ func (j *runJob) Command(set *values.Set) (child.Command, error) {
 	if j.masks != nil {
 		j.masks.addLiterals(j.vars, cmd.Env)
 		cmd.Masks = &j.masks.Set
-		// HIZO_MASK tells the Python package to mask its process's logs before a tool captures them.
-		cmd.Env = slices.DeleteFunc(cmd.Env, func(entry string) bool { return strings.HasPrefix(entry, "HIZO_MASK=") })
-		cmd.Env = append(cmd.Env, "HIZO_MASK=1")
+		cmd.Env = j.withPythonMask(cmd.Env, set)
 	}
 	return cmd, nil
 }

@@ -1,7 +1,9 @@
 package run
 
 import (
+	"os"
 	"slices"
+	"strings"
 
 	"github.com/hizo/hizo/api/name/spelling"
 	"github.com/hizo/hizo/cmd/hizo/internal/dotenv"
@@ -59,6 +61,28 @@ func (m *masks) addLiterals(vars []variable, environ []string) {
 			m.Put("literal "+key, mask.Credentials(key, value)...)
 		}
 	}
+}
+
+// withPythonMask adds HIZO_MASK, which tells the Python package to mask its process's logs before a
+// tool captures them, and HIZO_MASK_VARIABLES, which names the variables that hold secrets.
+func (j *runJob) withPythonMask(environ []string, set *values.Set) []string {
+	names := strings.Fields(os.Getenv("HIZO_MASK_VARIABLES"))
+	for key, value := range dotenv.Environ(environ) {
+		v, injected := set.Get(key)
+		literal := func(v variable) bool { return v.name == key && v.assignment > 0 && v.want == nil }
+		if injected && !v.Brokered && string(v.Bytes.Reveal()) == value && !mask.IsSetting(key, []byte(value)) ||
+			slices.ContainsFunc(j.vars, literal) && len(mask.Credentials(key, value)) > 0 {
+			names = append(names, key)
+		}
+	}
+	slices.Sort(names)
+	environ = slices.DeleteFunc(environ, func(entry string) bool {
+		return strings.HasPrefix(entry, "HIZO_MASK=") || strings.HasPrefix(entry, "HIZO_MASK_VARIABLES=")
+	})
+	if list := strings.Join(slices.Compact(names), " "); list != "" && len(list) < maxVariable/2 {
+		environ = append(environ, "HIZO_MASK_VARIABLES="+list)
+	}
+	return append(environ, "HIZO_MASK=1")
 }
 
 // addIDToken adds a token to the recent ones of a variable, and returns them. A token is renewed

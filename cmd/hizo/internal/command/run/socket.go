@@ -2,6 +2,7 @@ package run
 
 import (
 	"context"
+	"crypto/rand"
 	"os"
 	"slices"
 	"strings"
@@ -36,8 +37,12 @@ type jobSocket struct {
 // starts the helper process, which gets ready while the values are fetched.
 func (c *Cmd) openSocket(s *cli.Session, job *runJob, source *values.Cluster) *jobSocket {
 	k := &jobSocket{cmd: c, session: s, job: job}
-	if c.hasLogin(s) || os.Getenv(cli.NoSavedLoginVariable) != "" {
-		job.inherit(cli.NoSavedLoginVariable, "1")
+	if c.hasLogin(s) {
+		job.inherit(cli.NoSavedLoginVariable, rand.Text())
+		job.inherit(runsocket.Variable, "") // an inherited agent has another identity
+		job.inherit(overridesVariable, "")
+	} else {
+		job.inherit(cli.NoSavedLoginVariable, os.Getenv(cli.NoSavedLoginVariable))
 	}
 	switch {
 	case !c.usesSocket():
@@ -90,7 +95,7 @@ func (k *jobSocket) fail(err error) {
 		k.session.Note("warning: the command gets no socket, so hizo.get() will fail (%v): pass --no-socket to accept that", err)
 	}
 	k.close()
-	k.job.inherit(cli.NoSavedLoginVariable, "1")
+	k.job.inherit(cli.NoSavedLoginVariable, rand.Text())
 	if runsocket.Enclosing() != "" { // that run may have another identity
 		k.job.inherit(runsocket.Variable, "")
 		k.job.inherit(overridesVariable, "")
