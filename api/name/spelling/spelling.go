@@ -1,5 +1,5 @@
 // Package spelling lists the encodings in which a secret value may appear in output, so that they
-// can be masked.
+// can be masked or searched for.
 package spelling
 
 import (
@@ -18,42 +18,61 @@ import (
 // to be masked.
 const MinLen = 4
 
-// Of returns the other forms in which a value may appear: its lines, and its base64, URL,
-// hexadecimal, JSON and Go encodings. Forms may repeat or be shorter than MinLen. The caller must
-// clear them after use.
-func Of(v []byte) [][]byte {
-	out := [][]byte{
-		bytes.ReplaceAll(v, []byte("\n"), []byte("\r\n")),
-		bytes.ReplaceAll(v, []byte("'"), []byte("''")), // single quotes in YAML and SQL
-		[]byte(url.QueryEscape(string(v))),
-		[]byte(url.PathEscape(string(v))),
-		[]byte(hex.EncodeToString(v)),
-		bytes.ToUpper([]byte(hex.EncodeToString(v))),
-	}
-	out = append(out, base64Forms(v)...)
-	// Add the escaped forms that the value has when it is substituted into a template.
-	for _, quoting := range []string{"url", "pgpass"} {
-		if quoted, err := name.Quotings[quoting](nil, v); err == nil {
-			out = append(out, quoted)
+// Form is a value in one encoding.
+type Form struct {
+	Encoding string // "escaped", "URL", "hex" or "base64"
+	Bytes    []byte
+}
+
+// Whole returns the encodings of the whole value. Forms may repeat, equal v, or be shorter than
+// MinLen. The caller must clear them after use.
+func Whole(v []byte) []Form {
+	var out []Form
+	add := func(encoding string, forms ...[]byte) {
+		for _, form := range forms {
+			out = append(out, Form{encoding, form})
 		}
+	}
+	add("escaped", bytes.ReplaceAll(v, []byte("\n"), []byte("\r\n")))
+	add("escaped", bytes.ReplaceAll(v, []byte("'"), []byte("''"))) // single quotes in YAML and SQL
+	add("URL", []byte(url.QueryEscape(string(v))), []byte(url.PathEscape(string(v))))
+	add("hex", []byte(hex.EncodeToString(v)), bytes.ToUpper([]byte(hex.EncodeToString(v))))
+	add("base64", base64Forms(v)...)
+	// Add the escaped forms that the value has when it is substituted into a template.
+	if quoted, err := name.Quotings["url"](nil, v); err == nil {
+		add("URL", quoted)
+	}
+	if quoted, err := name.Quotings["pgpass"](nil, v); err == nil {
+		add("escaped", quoted)
 	}
 	for _, quoting := range []string{"libpq", "shell", "json"} {
 		if quoted, err := name.Quotings[quoting](nil, v); err == nil {
-			out = append(out, quoted[1:len(quoted)-1])
+			add("escaped", quoted[1:len(quoted)-1])
 		}
 	}
 	if quoted, err := json.Marshal(string(v)); err == nil { // never fails for a string
-		out = append(out, quoted[1:len(quoted)-1])
+		add("escaped", quoted[1:len(quoted)-1])
 	}
 	plain := bytes.NewBuffer(nil)
 	e := json.NewEncoder(plain)
 	e.SetEscapeHTML(false)
 	if err := e.Encode(string(v)); err == nil {
 		quoted := bytes.TrimSuffix(plain.Bytes(), []byte("\n"))
-		out = append(out, quoted[1:len(quoted)-1])
+		quoted = quoted[1 : len(quoted)-1]
+		add("escaped", quoted, bytes.ReplaceAll(quoted, []byte("/"), []byte(`\/`))) // pandas and ujson write \/
 	}
 	quoted := strconv.AppendQuote(nil, string(v))
-	out = append(out, quoted[1:len(quoted)-1])
+	add("escaped", quoted[1:len(quoted)-1])
+	return out
+}
+
+// Of returns the other forms in which a value may appear: those of Whole, and its lines. The caller
+// must clear them after use.
+func Of(v []byte) [][]byte {
+	var out [][]byte
+	for _, form := range Whole(v) {
+		out = append(out, form.Bytes)
+	}
 	if bytes.ContainsAny(v, "\r\n") {
 		for line := range bytes.FieldsFuncSeq(v, func(r rune) bool { return r == '\n' || r == '\r' }) {
 			out = append(out, bytes.Clone(bytes.TrimSpace(line)))
