@@ -179,6 +179,10 @@ var examples = []struct {
 	{"rotation history", []string{"hizo rotation history ml/db"}},
 	{"rotation pause", []string{"hizo rotation pause ml/db"}},
 	{"rotation resume", []string{"hizo rotation resume ml/db"}},
+	{"scan", []string{
+		"hizo scan --vault ml train.py",
+		"hizo scan --vault ml - <train.py      # at a terminal, asks for a text to look up",
+	}},
 	{"run", []string{
 		"hizo run -- python3 train.py      # with all variables of this workload's pipeline",
 		"hizo run --env DB_PASSWORD=hizo://ml/db#password -- python3 train.py",

@@ -4,8 +4,8 @@
 // Each command group has a package in internal/command: `hizo secret put` is in secret/put.go.
 //
 // The exit code is 0 on success, 1 for a local error or an unreachable cluster, 2 if the cluster
-// denies or rejects the request, and 3 if it is unknown whether a change took effect. `hizo run`
-// exits with its command's code.
+// denies or rejects the request, and 3 if it is unknown whether a change took effect. `hizo scan`
+// exits with 4 for findings and 5 if it is incomplete. `hizo run` exits with its command's code.
 package main
 
 import (
@@ -36,6 +36,7 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/command/role"
 	"github.com/hizo/hizo/cmd/hizo/internal/command/rotation"
 	"github.com/hizo/hizo/cmd/hizo/internal/command/run"
+	"github.com/hizo/hizo/cmd/hizo/internal/command/scan"
 	"github.com/hizo/hizo/cmd/hizo/internal/command/search"
 	"github.com/hizo/hizo/cmd/hizo/internal/command/secret"
 	"github.com/hizo/hizo/cmd/hizo/internal/command/status"
@@ -58,6 +59,7 @@ type grammar struct {
 	Pipeline pipeline.Cmd    `cmd:"" group:"everyday" help:"Manage pipelines and their variables."`
 	Status   status.Cmd      `cmd:"" group:"everyday" help:"Show what needs attention, such as failing rotations."`
 	Search   search.Cmd      `cmd:"" group:"everyday" help:"Search secrets, pipelines and identities by name."`
+	Scan     scan.Cmd        `cmd:"" group:"everyday" help:"Find stored secrets in files and git history."`
 	Login    login.Cmd       `cmd:"" group:"everyday" help:"Log in, and save the cluster and the token."`
 	Logout   login.LogoutCmd `cmd:"" group:"everyday" help:"Revoke the token and delete the token file."`
 	Context  contextcmd.Cmd  `cmd:"" group:"everyday" help:"Manage saved clusters and the project file."`

@@ -95,6 +95,25 @@ else
   say "Skipped: rotation while a job trains; it needs Debian's packages postgresql and pgbouncer, which could not be installed."
 fi
 
+step "A job saves its token in a checkpoint; Hizo finds it, and the token is rotated"
+quietly hizo secret put ml/hub token=- < <(printf 'hub_%s' "$(random 24)")
+quietly hizo rotation set ml/hub --every 30d --target generated --option field=token
+quietly hizo workload create ml/finetune
+quietly hizo pipeline create ml/finetune --identity finetune
+quietly hizo pipeline env set ml/finetune HUB_TOKEN=hizo://ml/hub#token
+quietly hizo workload secret-id ml/finetune --out "$files/finetune-id"
+as finetune quietly hizo login --workload ml/finetune --secret-id-file "$files/finetune-id"
+cd "$files"
+cp "$here/checkpoint.py" .
+as finetune found hizo run --scan outputs -- "$DEMO_PYTHON" checkpoint.py outputs
+found hizo scan --vault ml/hub outputs
+grep -q 'ml/hub#token@1  *current' "$files/last.out" || fail "the scan does not name the current token"
+run hizo rotation run ml/hub --now
+await "the rotation has finished" rotation_finished ml/hub
+found hizo scan --vault ml/hub outputs
+grep -q 'ml/hub#token@1: it was replaced' "$files/last.out" || fail "the leaked token is still current"
+cd "$here"
+
 step "Nothing that the cluster wrote holds the password"
 { printf '%s\n' "$password"; printf '%s' "$password" | base64 -w0 | cut -c1-40; printf '%s' "$password" | od -An -tx1 | tr -d ' \n'; echo; } |
   { if grep -rlF -f - "$DEMO_DIR/cluster"; then fail "the password is in the files above"; fi; }

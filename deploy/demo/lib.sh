@@ -52,6 +52,15 @@ denied() {
   [ "$code" -eq 2 ] || fail "expected a denial (exit code 2), got exit code $code"
 }
 
+# found COMMAND: prints the command and runs it. Its scan must find a secret (exit code 4).
+found() {
+  show "$@"
+  local code=0
+  "$@" >"$files/last.out" 2>&1 || code=$?
+  indent <"$files/last.out"
+  [ "$code" -eq 4 ] || fail "expected a finding (exit code 4), got exit code $code"
+}
+
 # as NAME COMMAND: runs a command with the token of NAME.
 as() {
   local who=$1

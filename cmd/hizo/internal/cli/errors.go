@@ -17,6 +17,8 @@ const (
 	ExitLocalError     = 1
 	ExitRejected       = 2
 	ExitUnknownOutcome = 3
+	ExitFindings       = 4 // a scan found a value
+	ExitIncomplete     = 5 // a scan found none, but could not read everything
 )
 
 // ExitError makes hizo exit with the given code without printing anything, because the command has

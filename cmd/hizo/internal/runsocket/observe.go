@@ -9,8 +9,10 @@ import (
 	"net"
 	"net/http"
 	"slices"
+	"strings"
 	"time"
 
+	"github.com/hizo/hizo/api/name"
 	"github.com/hizo/hizo/api/name/spelling"
 	"github.com/hizo/hizo/cmd/hizo/internal/agent/sockapi"
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
@@ -42,8 +44,9 @@ func (o Observer) wrap(next http.Handler) http.Handler {
 
 func (o Observer) report(r *http.Request, body []byte) error {
 	var got struct {
-		Values []sockapi.Value
-		Fields map[string]sockapi.Value
+		Values  []sockapi.Value
+		Fields  map[string]sockapi.Value
+		Version uint32
 	}
 	if err := json.Unmarshal(body, &got); err != nil {
 		return err
@@ -54,6 +57,11 @@ func (o Observer) report(r *http.Request, body []byte) error {
 	}
 	for _, v := range variables {
 		o(v.Name+"="+v.Text, v)
+	}
+	for field, v := range got.Fields {
+		v.Text = name.Scheme + strings.TrimPrefix(r.URL.Path, "/v1/secrets/") + "#" + field
+		v.Version = got.Version
+		got.Fields[field] = v
 	}
 	fields, err := sockapi.Decode(slices.Collect(maps.Values(got.Fields)))
 	// A client that wants one field gets them all. Masking a field such as db=0 would garble the output.

@@ -59,7 +59,7 @@ func (j *runJob) keepIDTokens(s *cli.Session, dir *ramdir.Dir) (stop func(), _ e
 				return 0, err
 			}
 			defer token.Wipe()
-			masked = j.masks.addIDToken(f.variable, masked, token.Reveal())
+			masked = j.tracker.addIDToken(f.variable, masked, token.Reveal())
 			return ttl, dir.Write(f.variable, token.Reveal(), j.mode)
 		}
 		ttl, err := write(s.Ctx)

@@ -30,7 +30,7 @@ type runJob struct {
 	inherited []string    // environment of this process, without credentials
 	mode      os.FileMode // permissions of the in-memory secret files
 	dir       *ramdir.Dir // directory of the in-memory secret files, or nil if there are none
-	masks     *masks      // values to mask in the output; nil disables masking
+	tracker   *tracker    // nil without --mask and --scan
 
 	added  []string          // NAME=VALUE entries that describe the run's socket
 	server *runsocket.Server // nil unless this process serves the socket
@@ -44,7 +44,7 @@ func (j *runJob) hasFiles() bool {
 // losesValuesOnExit reports whether the flags give the command something that ends with its main
 // process. This process then stays the parent, and warns of the processes that are left.
 func (j *runJob) losesValuesOnExit() bool {
-	return j.masks != nil || j.hasFiles() ||
+	return j.tracker != nil || j.hasFiles() ||
 		slices.ContainsFunc(j.vars, func(v variable) bool { return v.as == asDescriptor })
 }
 
@@ -89,7 +89,7 @@ func (j *runJob) Live(name string) bool {
 
 // Update implements supervise.Job.
 func (j *runJob) Update(set *values.Set) error {
-	j.masks.addSet(set, &j.templates)
+	j.tracker.addSet(set, &j.templates)
 	if j.server != nil {
 		j.server.Update(set)
 	}
@@ -140,9 +140,9 @@ func (j *runJob) Command(set *values.Set) (child.Command, error) {
 		return cmd, err
 	}
 	cmd.Env = values.BypassProxy(cmd.Env, set)
-	if j.masks != nil {
-		j.masks.addLiterals(j.vars, cmd.Env)
-		cmd.Masks = &j.masks.Set
+	if j.tracker != nil && j.tracker.masks != nil {
+		j.tracker.addLiterals(j.vars, cmd.Env)
+		cmd.Masks = j.tracker.masks
 		// HIZO_MASK tells the Python package to mask its process's logs before a tool captures them.
 		cmd.Env = slices.DeleteFunc(cmd.Env, func(entry string) bool { return strings.HasPrefix(entry, "HIZO_MASK=") })
 		cmd.Env = append(cmd.Env, "HIZO_MASK=1")

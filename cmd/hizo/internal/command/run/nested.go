@@ -21,6 +21,8 @@ import (
 // that the variable holds a literal value or a path, which the socket's value must not replace.
 const overridesVariable = "HIZO_RUN_OVERRIDES"
 
+const loginAgain = "pass --no-socket to log in again"
+
 // hasLogin reports whether this run was given a login of its own.
 func (c *Cmd) hasLogin(s *cli.Session) bool {
 	return c.HasFlags() || s.Flags.TokenFile != "" || values.Identity(values.WorkloadTokenFile) != ""
@@ -38,7 +40,7 @@ func (c *Cmd) nested(s *cli.Session, wants values.Job) (*values.Cluster, error) 
 	case wants.Consumer || len(c.IDToken) > 0:
 		return nil, errors.New("inside another `hizo run`, --hold, --watch and --id-token need a login: pass them to the outer run, or pass --token-file")
 	}
-	if err := checkCluster(s); err != nil {
+	if err := runsocket.CheckCluster(s, loginAgain); err != nil {
 		return nil, err
 	}
 	req := sockapi.Request{Inherit: wants.Pipeline}
@@ -92,7 +94,7 @@ func (j *runJob) overrides() string {
 	return overrides.Encode()
 }
 
-// describeCluster records the run's cluster for checkCluster. A flag of this run replaces the
+// describeCluster records the run's cluster for CheckCluster. A flag of this run replaces the
 // inherited variable that it overrides, which would otherwise name another cluster.
 func (k *jobSocket) describeCluster() error {
 	cfg, err := k.session.Config()
@@ -115,34 +117,4 @@ func (k *jobSocket) describeCluster() error {
 		cluster.Project = p.Cluster
 	}
 	return k.socket.Describe(cluster)
-}
-
-// checkCluster returns an error if the flags, the environment or the project file name another
-// cluster than that of the enclosing run. The default context names none.
-func checkCluster(s *cli.Session) error {
-	outer, ok := runsocket.EnclosingCluster()
-	if !ok {
-		return nil // runsocket.Resolve reports that the run has ended
-	}
-	chosen, err := s.Select()
-	own, flags := &contexts.Context{Addrs: outer.Addrs, CA: []byte(outer.CA)}, s.Flags
-	sameCA := func(c *contexts.Context) bool { return c != nil && own.HasCA(c.CA) }
-	same := true
-	switch p := chosen.Project; {
-	case p != nil:
-		same = p.Cluster == outer.Project || sameCA(chosen.Context) ||
-			chosen.Context == nil && own.HasAddr(strings.Split(p.Cluster, ","))
-	case err != nil:
-		return err
-	case flags.Context != "" || flags.CACert != "":
-		ca, err := s.ReadCA()
-		same = err == nil && own.HasCA(ca)
-	}
-	if same && len(flags.Addrs) > 0 && !own.HasAddr(flags.Addrs) {
-		same = sameCA(cli.Store().Find(func(c *contexts.Context) bool { return c.HasAddr(flags.Addrs) }))
-	}
-	if !same {
-		return errors.New("the enclosing `hizo run` uses another cluster than this run names: pass --no-socket to log in again")
-	}
-	return nil
 }

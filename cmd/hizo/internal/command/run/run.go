@@ -8,6 +8,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"syscall"
 	"time"
@@ -16,7 +17,9 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/cli"
 	"github.com/hizo/hizo/cmd/hizo/internal/joblogin"
 	"github.com/hizo/hizo/cmd/hizo/internal/launch"
+	"github.com/hizo/hizo/cmd/hizo/internal/leaks"
 	"github.com/hizo/hizo/cmd/hizo/internal/ramdir"
+	"github.com/hizo/hizo/cmd/hizo/internal/runsocket"
 	"github.com/hizo/hizo/cmd/hizo/internal/supervise"
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
 	"github.com/hizo/hizo/cmd/internal/daemon"
@@ -40,9 +43,10 @@ type Cmd struct {
 	Template       []string `group:"files" sep:"none" placeholder:"[NAME=]PATH" help:"Resolve the references and encrypted variables in a configuration file or directory, into a copy in memory. Arguments that name PATH get the copy's path, and so does the variable NAME (default: HIZO_TEMPLATE)."`
 	TemplateFormat string   `group:"files" placeholder:"FORMAT" help:"Format of the templates: yaml, omegaconf, json, toml, ini or ini-raw (default: detected from the file names)."`
 
-	Mask      bool   `group:"process" help:"Replace the values in the command's output with ****. The command then runs as a child process."`
-	NoSocket  bool   `group:"process" help:"Do not serve values to hizo.get and nested runs."`
-	Execution string `group:"process" placeholder:"TEXT" help:"Name of this run in the audit log (default: the command's name)."`
+	Mask      bool     `group:"process" help:"Replace the values in the command's output with ****. The command then runs as a child process."`
+	Scan      []string `group:"process" sep:"none" placeholder:"DIR" help:"After the command exits, search this directory or file for the run's values, as \"hizo scan\" does. A finding or an incomplete scan fails the run."`
+	NoSocket  bool     `group:"process" help:"Do not serve values to hizo.get and nested runs."`
+	Execution string   `group:"process" placeholder:"TEXT" help:"Name of this run in the audit log (default: the command's name)."`
 
 	Hold       bool          `group:"rotation" help:"Run the command as a child process and register as a consumer until it exits. A rotation with --wait-for-consumers keeps the values valid until then, or until its deadline."`
 	Watch      bool          `group:"rotation" help:"Watch the values for changes while the command runs. Files are updated, and a rotation waits until this command uses the new version."`
@@ -59,7 +63,7 @@ type Cmd struct {
 
 // Run runs the command. It completes all local validation first, so that a usage error does not
 // waste a one-time credential.
-func (c *Cmd) Run(s *cli.Session) error {
+func (c *Cmd) Run(s *cli.Session) (err error) {
 	argv := c.Command
 	if len(argv) > 0 && argv[0] == "--" {
 		argv = argv[1:]
@@ -75,8 +79,14 @@ func (c *Cmd) Run(s *cli.Session) error {
 		return err
 	}
 	job.files.note = s.Note
-	if c.Mask {
-		job.masks = &masks{note: s.Note}
+	job.tracker = c.newTracker(s)
+	var ignore leaks.Ignore
+	if slices.Contains(c.Scan, "-") {
+		return errors.New("--scan takes a file or a directory: to keep values out of the command's output, use --mask")
+	} else if len(c.Scan) > 0 { // read the file before the command can change it
+		if ignore, err = leaks.ReadIgnore(); err != nil {
+			return err
+		}
 	}
 	reaction, stop, err := c.parseReaction()
 	if err != nil {
@@ -101,11 +111,18 @@ func (c *Cmd) Run(s *cli.Session) error {
 		return err
 	}
 	var status child.Status
+	exited := false
 	// Defer status.Raise first, so that it runs after all other cleanup. It may terminate this
 	// process with the signal that killed the child.
 	defer func() {
 		s.Flush()
 		status.Raise()
+	}()
+	// Scan after the leases are revoked, because a scan can take long.
+	defer func() {
+		if exit, ok := errors.AsType[*cli.ExitError](err); ok && exited && len(c.Scan) > 0 {
+			err = c.scanOutputs(s, job.tracker, ignore, exit.Code)
+		}
 	}()
 	defer launch.CloseSource(s, source)
 	b, closeBroker := c.NewBroker(s, source.Client(), job.wants.Execution, c.SecretDir, s.Note)
@@ -146,6 +163,7 @@ func (c *Cmd) Run(s *cli.Session) error {
 	if job.losesValuesOnExit() || source.Leased() {
 		warnOfLeftovers(s.Note)
 	}
+	exited = true
 	return &cli.ExitError{Code: status.ExitCode()}
 }
 
@@ -263,7 +281,7 @@ func (c *Cmd) newJob(argv []string) (*runJob, error) {
 func (c *Cmd) newSource(s *cli.Session, wants values.Job) (*values.Cluster, error) {
 	if wants.Empty() && len(c.IDToken) == 0 {
 		if c.usesSocket() { // the command keeps the socket of an enclosing run
-			if err := checkCluster(s); err != nil {
+			if err := runsocket.CheckCluster(s, loginAgain); err != nil {
 				return nil, err
 			}
 		}

@@ -66,13 +66,13 @@ func (c *Cmd) openSocket(s *cli.Session, job *runJob, source *values.Cluster) *j
 	return k
 }
 
-// join gives the command the socket of the enclosing run. With --mask, the command gets a socket that
-// forwards to it, so that this run sees the values.
+// join gives the command the socket of the enclosing run. With --mask or --scan, the command gets a
+// socket that forwards to it, so that this run sees the values.
 func (k *jobSocket) join(path string) {
 	k.job.inherit(runsocket.Variable, path)
 	k.job.inherit(overridesVariable, k.job.overrides())
 	cluster, running := runsocket.EnclosingCluster()
-	if !running || k.job.masks == nil {
+	if !running || k.job.tracker == nil {
 		return
 	}
 	var err error
@@ -137,7 +137,7 @@ func (k *jobSocket) serve() {
 		return
 	}
 	if k.outer != "" {
-		k.start(func(ctx context.Context) { runsocket.Forward(ctx, k.socket, k.outer, k.job.masks.observer()) })
+		k.start(func(ctx context.Context) { runsocket.Forward(ctx, k.socket, k.outer, k.job.tracker.observer()) })
 		return
 	}
 	k.socket.StopHelper()
@@ -152,7 +152,7 @@ func (k *jobSocket) serve() {
 			return
 		}
 	}
-	server := &runsocket.Server{Scope: k.scope(), Observer: k.job.masks.observer()}
+	server := &runsocket.Server{Scope: k.scope(), Observer: k.job.tracker.observer()}
 	k.job.server = server
 	k.start(func(ctx context.Context) { server.Serve(ctx, k.socket, cluster, keep) })
 }

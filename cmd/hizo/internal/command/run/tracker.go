@@ -1,0 +1,128 @@
+package run
+
+import (
+	"bytes"
+	"slices"
+	"sync"
+
+	"github.com/hizo/hizo/api/name/spelling"
+	"github.com/hizo/hizo/cmd/hizo/internal/cli"
+	"github.com/hizo/hizo/cmd/hizo/internal/dotenv"
+	"github.com/hizo/hizo/cmd/hizo/internal/leaks"
+	"github.com/hizo/hizo/cmd/hizo/internal/mask"
+	"github.com/hizo/hizo/cmd/hizo/internal/runsocket"
+	"github.com/hizo/hizo/cmd/hizo/internal/values"
+)
+
+// tracker collects the values that the command gets, for --mask and --scan. Each value must be added
+// before the command can read it. A nil pointer means that neither flag is set.
+type tracker struct {
+	masks *mask.Set // nil without --mask
+	note  func(format string, args ...any)
+
+	mu    sync.Mutex
+	known *leaks.Known // nil without --scan
+}
+
+func (c *Cmd) newTracker(s *cli.Session) *tracker {
+	if !c.Mask && len(c.Scan) == 0 {
+		return nil
+	}
+	m := &tracker{note: s.Note}
+	if c.Mask {
+		m.masks = &mask.Set{}
+	}
+	if len(c.Scan) > 0 {
+		m.known = &leaks.Known{}
+	}
+	return m
+}
+
+// forScan calls f with the values for --scan, if that flag is set.
+func (m *tracker) forScan(f func(*leaks.Known)) {
+	if m.known != nil {
+		m.mu.Lock()
+		defer m.mu.Unlock()
+		f(m.known)
+	}
+}
+
+// add replaces the values of a source.
+func (m *tracker) add(source string, all ...values.Value) {
+	m.forScan(func(k *leaks.Known) { k.AddVariables(leaks.Injected, all...) })
+	if m.masks == nil {
+		return
+	}
+	var secrets [][]byte
+	for _, v := range (&values.Set{Values: all}).WithParts() {
+		if !v.Brokered && !mask.IsSetting(v.Name, v.Bytes.Reveal()) {
+			secrets = append(secrets, v.Bytes.Reveal())
+		}
+	}
+	for _, b := range m.masks.Put(source, secrets...) {
+		if len(b) > 0 && len(b) < spelling.MinLen {
+			m.note("warning: %s has only %d bytes, which are masked wherever they occur: keep plain settings out of the secret", source, len(b))
+		}
+	}
+}
+
+// observer returns the observer for the run's socket.
+func (m *tracker) observer() runsocket.Observer {
+	if m == nil {
+		return nil
+	}
+	return m.add
+}
+
+// addSet adds the run's own values, also as the templates spell them.
+func (m *tracker) addSet(set *values.Set, t *templates) {
+	if m == nil || set.Denied != nil {
+		return
+	}
+	for _, v := range set.Values {
+		m.add("variable "+v.Name, v)
+	}
+	spellings := slices.DeleteFunc(t.spellings(set), func(b []byte) bool { return mask.IsSetting("", b) })
+	if m.masks != nil {
+		m.masks.Put("templates", spellings...)
+	}
+	m.forScan(func(k *leaks.Known) {
+		all := set.WithParts()
+		for _, b := range spellings {
+			if !slices.ContainsFunc(all, func(v values.Value) bool { return bytes.Equal(v.Bytes.Reveal(), b) }) {
+				k.Add(leaks.Source{Variable: "an escaped value of a template", State: leaks.Injected}, b)
+			}
+		}
+	})
+}
+
+// addLiterals adds the literal values of env files that look like credentials.
+func (m *tracker) addLiterals(vars []variable, environ []string) {
+	for key, value := range dotenv.Environ(environ) {
+		literal := func(v variable) bool { return v.name == key && v.assignment > 0 && v.want == nil }
+		if slices.ContainsFunc(vars, literal) {
+			m.masks.Put("literal "+key, mask.Credentials(key, value)...)
+		}
+	}
+}
+
+// addIDToken adds a token to the recent ones of a variable, and returns them. A token is renewed
+// after a third of its lifetime, so those before the last four have expired.
+func (m *tracker) addIDToken(variable string, recent [][]byte, token []byte) [][]byte {
+	if m == nil {
+		return nil
+	}
+	source := leaks.Source{Variable: "ID token " + variable, State: leaks.Injected}
+	m.forScan(func(k *leaks.Known) { k.Add(source, token) })
+	if recent = append(recent, slices.Clone(token)); len(recent) > 4 {
+		m.forScan(func(k *leaks.Known) { k.Remove(source, recent[0]) })
+		if m.masks != nil {
+			m.masks.Remove(recent[0])
+		}
+		recent = recent[1:]
+	}
+	if m.masks != nil {
+		m.masks.Put(source.Variable, recent...)
+	}
+	return recent
+}

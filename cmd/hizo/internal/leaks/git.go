@@ -1,0 +1,214 @@
+package leaks
+
+import (
+	"bufio"
+	"bytes"
+	"cmp"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+)
+
+// Repository is a git repository. The git program reads it.
+type Repository struct {
+	dir     string
+	gitDir  string
+	shallow bool
+}
+
+// OpenRepository returns the repository that dir belongs to.
+func OpenRepository(dir string) (*Repository, error) {
+	out, err := exec.Command("git", "-C", dir, "rev-parse", "--is-shallow-repository", "--git-common-dir").Output()
+	if _, ok := errors.AsType[*exec.ExitError](err); ok { // its message quotes paths, which cannot be redacted yet
+		return nil, errors.New("git cannot open a repository in this directory: `git status` says why")
+	} else if err != nil {
+		return nil, fmt.Errorf("--staged and --history need git: %w", err)
+	}
+	shallow, gitDir, _ := strings.Cut(strings.TrimSpace(string(out)), "\n")
+	if !filepath.IsAbs(gitDir) {
+		gitDir = filepath.Join(dir, gitDir)
+	}
+	return &Repository{dir: dir, gitDir: gitDir, shallow: shallow == "true"}, nil
+}
+
+// git runs git, and passes its output to read, which must consume all of it or fail.
+func (x *Search) git(repo *Repository, stdin string, read func(*bufio.Reader) error, args ...string) error {
+	cmd := exec.CommandContext(x.session.Ctx, "git", append([]string{"-C", repo.dir, "--no-replace-objects"}, args...)...)
+	var stderr bytes.Buffer
+	cmd.Stdin, cmd.Stderr, cmd.Env = strings.NewReader(stdin), &stderr, append(os.Environ(), "GIT_NO_LAZY_FETCH=1", "LC_ALL=C")
+	out, err := cmd.StdoutPipe()
+	if err == nil {
+		err = cmd.Start()
+	}
+	if err != nil {
+		return err
+	}
+	if err = read(bufio.NewReader(out)); err != nil {
+		_ = cmd.Process.Kill() // it may have exited
+	}
+	exit := cmd.Wait()
+	// git reports some damage, such as an unreadable pack, and still exits with 0.
+	for line := range strings.Lines(stderr.String()) {
+		if strings.HasPrefix(line, "error:") || strings.HasPrefix(line, "fatal:") {
+			return fmt.Errorf("git %s: %s", args[0], strings.TrimSpace(line))
+		}
+	}
+	if err = cmp.Or(err, exit); err != nil {
+		return fmt.Errorf("git %s: %w", args[0], err)
+	}
+	return nil
+}
+
+// Staged searches the files that the next commit adds or changes, as the index has them.
+func (x *Search) Staged(repo *Repository) {
+	places, err := x.changes(repo, "diff", "--cached")
+	var ids strings.Builder
+	for id := range places {
+		fmt.Fprintln(&ids, id)
+	}
+	if err = cmp.Or(err, x.objects(repo, places, ids.String())); err != nil {
+		x.fail(Place{Path: repo.dir}, err)
+	}
+}
+
+// History searches every object of the repository once: files, their names, commit messages and
+// tags, reachable or not. A file is reported at the first commit that has this content.
+func (x *Search) History(repo *Repository) {
+	at := Place{Path: repo.dir}
+	if repo.shallow {
+		x.fail(at, errors.New("shallow clone: run `git fetch --unshallow`"))
+	}
+	if packs, _ := filepath.Glob(filepath.Join(repo.gitDir, "objects", "pack", "*.promisor")); len(packs) > 0 {
+		x.fail(at, errors.New("partial clone: clone it without --filter"))
+	}
+	places, err := x.changes(repo, "log", "--all", "--reflog", "--reverse", "--date-order", "--root",
+		"--diff-merges=first-parent", "--no-show-signature", "--format=%H")
+	if err = cmp.Or(err, x.objects(repo, places, "", "--batch-all-objects", "--unordered")); err != nil {
+		x.fail(at, err)
+	}
+}
+
+// changes returns the first place of each blob in the raw diffs that a git command prints. It prefers
+// a path that is not ignored.
+func (x *Search) changes(repo *Repository, args ...string) (map[string]Place, error) {
+	places, submodules := map[string]Place{}, map[string]bool{}
+	return places, x.git(repo, "", func(r *bufio.Reader) error {
+		for commit := ""; ; {
+			text, err := r.ReadString(0)
+			if text = strings.Trim(text, "\n\x00"); err == io.EOF {
+				return nil
+			} else if err != nil {
+				return err
+			}
+			change := strings.Fields(text) // :OLD_MODE MODE OLD_ID ID STATUS
+			if len(change) != 5 {
+				commit = text[:min(len(text), shortID)]
+				continue
+			}
+			file, err := r.ReadString(0)
+			if err != nil {
+				return err
+			}
+			at, id := Place{Commit: commit, Path: strings.TrimSuffix(file, "\x00")}, change[3]
+			if change[4] == "A" && !x.ignore.hasPath(at.Path) {
+				x.searchName(at, at.Path)
+			}
+			switch old, seen := places[id]; {
+			case change[4] == "D":
+			case change[4] == "U":
+				x.fail(at, errors.New("unresolved merge conflict"))
+			case change[1] == "160000":
+				if !submodules[at.Path] {
+					x.exclude(Place{Path: at.Path}, "submodule: scan it separately")
+				}
+				submodules[at.Path] = true
+			case !seen || x.ignore.hasPath(old.Path):
+				places[id] = at
+			}
+		}
+	}, append(args, "--raw", "-z", "--no-abbrev", "--no-renames", "--no-relative", "--no-color", "--ignore-submodules=none")...)
+}
+
+// shortID is the number of digits with which git objects are named.
+const shortID = 12
+
+// objects searches the objects with the given IDs, or those that the flags of git cat-file select.
+func (x *Search) objects(repo *Repository, places map[string]Place, ids string, flags ...string) error {
+	var wanted strings.Builder
+	placeOf := func(id, kind string) Place {
+		if at, ok := places[id]; ok {
+			return at
+		}
+		return Place{Commit: id[:min(len(id), shortID)], Path: "(" + kind + " object)"}
+	}
+	listErr := x.git(repo, ids, eachObject(func(_ *bufio.Reader, id, kind string, size int64) error {
+		switch at := placeOf(id, kind); {
+		case kind == "tree": // changes has searched the names
+		case x.ignore.hasPath(at.Path):
+			x.exclude(at, "in "+ignoreFile)
+		case kind == "missing":
+			x.fail(at, errors.New("missing from the repository"))
+		case size > maxStream:
+			x.fail(at, errTooLarge)
+		default:
+			x.progress.total.Add(size)
+			fmt.Fprintln(&wanted, id)
+		}
+		return nil
+	}), append([]string{"cat-file", "--batch-check"}, flags...)...)
+	return cmp.Or(listErr, x.git(repo, wanted.String(), eachObject(func(r *bufio.Reader, id, kind string, size int64) error {
+		if kind == "missing" {
+			return errors.New("an object is missing: run `git fsck`")
+		}
+		b := make([]byte, size+1) // a newline follows the content
+		if _, err := io.ReadFull(r, b); err != nil {
+			return err
+		}
+		if at := placeOf(id, kind); size > maxStream/16 { // one large object at a time
+			x.blob(repo, at, b[:size])
+		} else {
+			x.start(func() { x.blob(repo, at, b[:size]) })
+		}
+		return nil
+	}), "cat-file", "--batch", "--buffer"))
+}
+
+// eachObject returns a reader of git cat-file's output, which calls f after each header.
+func eachObject(f func(r *bufio.Reader, id, kind string, size int64) error) func(*bufio.Reader) error {
+	return func(r *bufio.Reader) error {
+		for {
+			header, err := r.ReadString('\n')
+			if err == io.EOF && header == "" {
+				return nil
+			} else if err != nil {
+				return err
+			}
+			var id, kind string
+			var size int64
+			if _, err := fmt.Sscan(header, &id, &kind, &size); err != nil && kind != "missing" {
+				return errors.New("unexpected output")
+			}
+			if err := f(r, id, kind, size); err != nil {
+				return err
+			}
+		}
+	}
+}
+
+// blob searches a git object, or the file in Git LFS that it points to.
+func (x *Search) blob(repo *Repository, at Place, b []byte) {
+	if m := lfsPointer.FindSubmatch(b[:min(len(b), maxLFSPointer)]); m != nil && len(b) <= maxLFSPointer {
+		id := string(m[1])
+		stored := filepath.Join(repo.gitDir, "lfs", "objects", id[:2], id[2:4], id)
+		if info, err := os.Lstat(stored); err == nil && info.Mode().IsRegular() {
+			x.progress.total.Add(info.Size())
+			x.file(at, stored, info)
+			return
+		}
+	}
+	x.content(at, b, nil)
+}

@@ -1,0 +1,65 @@
+package leaks
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/cmd/hizo/internal/cli"
+)
+
+const ignoreFile = ".hizoignore"
+
+// Ignore holds the lines of .hizoignore: references to fields, and patterns of paths.
+type Ignore []string
+
+// ReadIgnore reads .hizoignore in the working directory, if there is one.
+func ReadIgnore() (ignore Ignore, _ error) {
+	text, err := cli.ReadFile(ignoreFile, 1<<20)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, nil
+	}
+	for i, line := range strings.Split(string(text), "\n") {
+		if line = strings.TrimRight(strings.TrimSpace(line), "/"); line == "" || line[0] == '#' {
+			continue
+		}
+		if _, err := path.Match(line, ""); err != nil || line[0] == '!' || strings.Contains(line, "**") {
+			return nil, fmt.Errorf("%s:%d: write a reference, or a pattern such as data/*.db without ** and !", ignoreFile, i+1)
+		}
+		ignore = append(ignore, line)
+	}
+	return ignore, err
+}
+
+func (ig Ignore) hasField(s Source) bool {
+	return slices.Contains(ig, name.Scheme+s.Secret+"#"+s.Field)
+}
+
+// hasPath reports whether a pattern matches the file or one of its directories. As in .gitignore, a
+// pattern without a slash matches a name at any depth.
+func (ig Ignore) hasPath(file string) bool {
+	if len(ig) == 0 {
+		return false
+	}
+	if dir, err := os.Getwd(); err == nil {
+		file = strings.TrimPrefix(file, dir+string(filepath.Separator))
+	}
+	for p := path.Clean(filepath.ToSlash(file)); p != path.Dir(p); p = path.Dir(p) {
+		for _, pattern := range ig {
+			subject := p
+			if !strings.Contains(pattern, "/") {
+				subject = path.Base(p)
+			}
+			if ok, _ := path.Match(strings.TrimPrefix(pattern, "/"), subject); ok {
+				return true
+			}
+		}
+	}
+	return false
+}
