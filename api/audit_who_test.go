@@ -124,7 +124,7 @@ func TestEveryReleaseShowsInWho_Slow(t *testing.T) {
 	what("ml/db# valid revoke", "ml/key#password valid rotate", "ml/key#pin valid replace", "ml/app#b valid replace",
 		"ml/job#KEPT unknown replace")
 	key := &hizov1.RotationRequest{Vault: "ml", Path: "key"}
-	must(sam.Rotations().Run(ctx, key))
+	must(sam.Rotations().Run(ctx, &hizov1.RunRotationRequest{Vault: "ml", Path: "key"}))
 	for state, err := range sam.FollowRotation(ctx, key) {
 		if len(must(state, err).History.GetAttempts()) > 0 {
 			break
@@ -258,7 +258,7 @@ func TestFollowLeavesOneRecordForEachLeader(t *testing.T) {
 		do   func()
 	}{
 		{"idle [] 0", func() { must(0, job.Use(ctx, map[string]uint32{"ml/key": 1})) }},
-		{"idle [1] 0", func() { must(sam.Rotations().Run(ctx, key)) }},
+		{"idle [1] 0", func() { must(sam.Rotations().Run(ctx, &hizov1.RunRotationRequest{Vault: "ml", Path: "key"})) }},
 		{"promoted [1] 0", func() { c.Kill(c.Leader()); must(0, job.Use(ctx, map[string]uint32{"ml/key": 2})) }},
 		{"idle [2] 1", func() {
 			must(c.Engineer.Identities().RevokeRole(ctx, &hizov1.RoleRequest{Role: "SecurityEngineer", Name: "sam"}))

@@ -161,7 +161,7 @@ func TestRotationsWaitOnlyForIdentitiesWithAccess_Slow(t *testing.T) {
 		if err := register(clients[n], n); err != nil {
 			t.Fatalf("%s: %v", n, err)
 		}
-		must(admin.Rotations().Run(ctx, &hizov1.RotationRequest{Vault: "ml", Path: n}))
+		must(admin.Rotations().Run(ctx, &hizov1.RunRotationRequest{Vault: "ml", Path: n}))
 	}
 	for _, k := range cases {
 		awaitState(k.name, fsm.RotationPromoted)

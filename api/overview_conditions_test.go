@@ -304,7 +304,7 @@ func TestRotationStatusIsTrue(t *testing.T) {
 	for _, repair := range []func(){
 		func() { must(rotations.DryRun(ctx, of)) },
 		func() { must(rotations.Set(ctx, set)) },
-		func() { must(rotations.Run(ctx, of)) },
+		func() { must(rotations.Run(ctx, &hizov1.RunRotationRequest{Vault: "ml", Path: "db"})) },
 	} {
 		down.Store(true)
 		must(rotations.DryRun(ctx, of))
@@ -326,7 +326,7 @@ func TestRotationStatusIsTrue(t *testing.T) {
 	// is not kept for that period.
 	set.RevokeIssued = true
 	must(rotations.Set(ctx, set))
-	must(rotations.Run(ctx, of))
+	must(rotations.Run(ctx, &hizov1.RunRotationRequest{Vault: "ml", Path: "db"}))
 	awaitState(fsm.RotationPromoted)
 	got, err := rotations.Get(ctx, &hizov1.GetRotationRequest{Vault: "ml", Path: "db"})
 	if err != nil || got.GetRetiresUnix() != got.GetPromotedUnix() {

@@ -56,7 +56,7 @@ func TestTargetsGetOnlyWhatTheCallerMayReveal(t *testing.T) {
 		return err
 	}
 	reset := func(path string) error {
-		_, err := c.Engineer.Rotations().Reset(ctx, &hizov1.RotationRequest{Vault: "ml", Path: path})
+		_, err := c.Engineer.Rotations().Reset(ctx, &hizov1.RunRotationRequest{Vault: "ml", Path: path})
 		return err
 	}
 	for _, path := range []string{"admin", "hidden"} {
@@ -175,7 +175,7 @@ func TestRetirementWaits(t *testing.T) {
 	await(client.ChangeStart, 0)
 	run := func() {
 		t.Helper()
-		if _, err := c.Engineer.Rotations().Run(ctx, &hizov1.RotationRequest{Vault: "ml", Path: "db"}); err != nil {
+		if _, err := c.Engineer.Rotations().Run(ctx, &hizov1.RunRotationRequest{Vault: "ml", Path: "db"}); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -215,5 +215,75 @@ func TestRetirementWaits(t *testing.T) {
 	if detail := reason(); !strings.Contains(detail,
 		"the deadline has passed; consumers that still use an older version: 1") {
 		t.Errorf("the record says %q", detail)
+	}
+}
+
+// TestRotateNow ends a rotation that waits for a job, and kills the leader once it has the request.
+func TestRotateNow(t *testing.T) {
+	t.Parallel()
+	rotations := rotate.New(rotate.Config{Targets: map[string]target.Target{"generated": generated.New()}})
+	c, ctx := apitest.Start(t, apitest.Options{
+		Options: clustertest.Options{LeaderTasks: func(string) []cluster.LeaderTask {
+			return []cluster.LeaderTask{rotations.RunLeaderTask}
+		}},
+		Configure: func(conf *api.Config) { conf.Rotations = rotations },
+	}), t.Context()
+	c.Vault("ml")
+	c.Put("ml", "db", "password", "first")
+	must(c.Engineer.Rotations().Set(ctx, &hizov1.SetRotationRequest{
+		Vault: "ml", Path: "db", Target: "generated", Options: map[string]string{"field": "password"},
+		EverySeconds: 30 * 24 * 3600, GraceSeconds: 3600, WaitForConsumers: true,
+	}))
+	job := c.Workload("ml/train", fmt.Sprintf(mayInject, "train", "db")).Consumer(
+		client.ConsumerConfig{ID: "job", TTL: time.Hour})
+	must(0, job.Use(ctx, map[string]uint32{"ml/db": 1}))
+	await := func(stage string, attempts uint32) (r *hizov1.Rotation) {
+		c.Await("the stage "+stage, func() bool {
+			r, _ = c.Engineer.Rotations().Get(ctx, &hizov1.GetRotationRequest{Vault: "ml", Path: "db"})
+			return r.GetStage() == stage && r.GetAttempts() == attempts
+		})
+		return r
+	}
+
+	must(c.Engineer.Rotations().Run(ctx, &hizov1.RunRotationRequest{Vault: "ml", Path: "db"}))
+	await("promoted", 1)
+
+	attempt := must(c.Engineer.Rotations().Run(ctx,
+		&hizov1.RunRotationRequest{Vault: "ml", Path: "db", Now: true})).GetAttempt()
+	c.Kill(c.Leader())
+	if r := await("idle", 2); attempt != 2 || r.GetGraceSeconds() != 3600 || !r.GetWaitForConsumers() {
+		t.Errorf("attempt %d left %v", attempt, r)
+	}
+}
+
+func TestSetChangesOnlyNamedSettings(t *testing.T) {
+	t.Parallel()
+	rotations := rotate.New(rotate.Config{Targets: map[string]target.Target{"redis": redis.New()}})
+	opts := alone(api.Limits{})
+	opts.Configure = func(conf *api.Config) { conf.Rotations = rotations }
+	c, ctx := apitest.Start(t, opts), t.Context()
+	c.Vault("ml")
+	c.Put("ml", "admin", "password", "first")
+	before := must(c.Engineer.Rotations().Set(ctx, &hizov1.SetRotationRequest{
+		Vault: "ml", Path: "db", Target: "redis", EverySeconds: 3600, GraceSeconds: 60,
+		Options: map[string]string{"host": "db", "admin": "ml/admin"},
+	}))
+	must(c.Engineer.Policies().PutPolicy(ctx, &hizov1.PutPolicyRequest{
+		Name: "bob", Text: `forbid(principal == Hizo::User::"bob", action == Hizo::Action::"reveal",
+			resource == Hizo::Secret::"ml/admin");`,
+	}))
+	bob := c.User("bob", "SecurityEngineer")
+	move := &hizov1.SetRotationRequest{
+		Vault: "ml", Path: "db", Options: map[string]string{"host": "other"}, UpdateMask: []string{"options.host"},
+	}
+
+	// The kept admin secret would be sent to the new host.
+	if _, err := bob.Rotations().Set(ctx, move); apitest.Reason(err) != hizov1.ReasonPermissionDenied {
+		t.Errorf("a user who cannot reveal it: %v", err)
+	}
+	got := must(c.Engineer.Rotations().Set(ctx, move))
+	if o := got.GetOptions(); o["host"] != "other" || o["admin"] != "ml/admin" || got.GetGraceSeconds() != 60 ||
+		got.GetNextRunUnix() != before.GetNextRunUnix() {
+		t.Errorf("before %v, after %v", before, got)
 	}
 }

@@ -291,7 +291,7 @@ func TestPath11_TargetsReachOnlyTheAllowlist(t *testing.T) {
 	if report := must(n.lena.Rotations().DryRun(n.ctx, rotation)); !strings.Contains(report.String(), hint) {
 		t.Errorf("dry run: %v", report)
 	}
-	must(n.lena.Rotations().Run(n.ctx, rotation))
+	must(n.lena.Rotations().Run(n.ctx, &hizov1.RunRotationRequest{Vault: "a", Path: "db"}))
 	n.Await("the rotation to fail", func() bool {
 		r, _ := n.Leader().Store().Rotation("a", "db")
 		return strings.Contains(r.Failure, hint)
@@ -505,7 +505,7 @@ func TestPath16_RemovingAShareEndsItsBrokers(t *testing.T) {
 	n.fails(register("admin"), hizov1.ReasonPermissionDenied)
 
 	// The team that shares the upstream cannot revoke the tokens of the other team's workload.
-	must(n.bert.Rotations().Run(n.ctx, &hizov1.RotationRequest{Vault: "b", Path: "db"}))
+	must(n.bert.Rotations().Run(n.ctx, &hizov1.RunRotationRequest{Vault: "b", Path: "db"}))
 	n.Await("the rotation", func() bool { return len(n.Leader().Store().RotationHistory("b", "db")) == 1 })
 	broker := upstreams.New(job.Client, name.Upstream{Vault: "b", Name: "db"}, "run")
 	have, told := must(broker.Fetch(n.ctx)).State(), make(chan error, 1)
@@ -538,12 +538,13 @@ func TestAuditorsContactNoServer(t *testing.T) {
 	}))
 	l := must(n.issue(n.job("b", "hizo-lease://b/db#password"), "b/db", ""))
 	auditor, rotation := n.User("audrey", "Auditor"), &hizov1.RotationRequest{Vault: "b", Path: "db"}
+	run := &hizov1.RunRotationRequest{Vault: "b", Path: "db"}
 	must(auditor.Rotations().History(n.ctx, rotation))
 	must(auditor.Leases().GetRole(n.ctx, &hizov1.LeaseRoleRequest{Vault: "b", Name: "db"}))
 	must(auditor.Upstreams().GetUpstream(n.ctx, &hizov1.UpstreamRequest{Vault: "b", Name: "db"}))
 	for _, err := range []error{
-		errorOf(auditor.Rotations().DryRun(n.ctx, rotation)), errorOf(auditor.Rotations().Run(n.ctx, rotation)),
-		errorOf(auditor.Rotations().Reset(n.ctx, rotation)), errorOf(auditor.Rotations().Resume(n.ctx, rotation)),
+		errorOf(auditor.Rotations().DryRun(n.ctx, rotation)), errorOf(auditor.Rotations().Run(n.ctx, run)),
+		errorOf(auditor.Rotations().Reset(n.ctx, run)), errorOf(auditor.Rotations().Resume(n.ctx, rotation)),
 		n.putRole(auditor, "b/db", "postgresql", "b/admin", "host=db.example"), errorOf(n.issue(auditor, "b/db", "")),
 		errorOf(auditor.Leases().Renew(n.ctx, &hizov1.RenewLeaseRequest{Id: l.Id})),
 		errorOf(auditor.Leases().RetryFailed(n.ctx, &hizov1.FailedLeasesRequest{All: true})),

@@ -388,7 +388,7 @@ func TestPath16_ConsumersStopDelayingARotation(t *testing.T) {
 		}))
 		must(inject.Fetch(asRun, as.Secrets(), inject.Request{Pipeline: true, Lifetime: time.Hour}))
 	}
-	must(c.Engineer.Rotations().Run(ctx, &hizov1.RotationRequest{Vault: "ml", Path: "key"}))
+	must(c.Engineer.Rotations().Run(ctx, &hizov1.RunRotationRequest{Vault: "ml", Path: "key"}))
 	store := c.Leader().Store()
 	await := func(state fsm.RotationState, lagging int) {
 		c.Await(fmt.Sprintf("state %d with %d lagging consumers", state, lagging), func() bool {

@@ -184,7 +184,12 @@ func (r Rotation) MACBody() []byte {
 
 // RotationSet stores the rotation schedule of a secret. An attempt that is in progress continues
 // with the new settings.
-type RotationSet struct{ Rotation Rotation }
+type RotationSet struct {
+	Rotation Rotation
+	// Base, if set, is the MAC of the stored settings from which Rotation was derived. The result
+	// is CodeSuperseded if they have changed since. An unchanged schedule keeps its next run.
+	Base []byte
+}
 
 // RotationDelete removes a secret's rotation schedule. If the secret is being rotated, Force must
 // be set. The new value of the interrupted rotation is then kept as a non-current version, because
@@ -205,12 +210,18 @@ type RotationPause struct {
 // RotationRun requests that a secret is rotated now. Result.Version is the sequence number of the
 // requested rotation attempt. If an attempt is already in progress, it is the number of that
 // attempt.
-type RotationRun struct{ Vault, Path string }
+type RotationRun struct {
+	Vault, Path string
+	// Now requests an emergency rotation (see PrincipalStop). If the attempt in progress has
+	// already made its value current, its grace period ends and another attempt follows, because
+	// either value may have leaked. Result.Version is then the number of that next attempt.
+	Now bool
+}
 
 // RotationReset requests an immediate rotation, like RotationRun. However, the rotation does not
 // verify that the secret's current value works on the target server. The result is CodeRotating if
 // the secret is already being rotated.
-type RotationReset struct{ Vault, Path string }
+type RotationReset RotationRun
 
 // RotationTested records the result of a rotation's dry run. Failure is empty if the dry run
 // passed. A stored failure is cleared when the settings change or a rotation succeeds.
@@ -323,7 +334,16 @@ func (b *RotationSet) apply(t *tx) outcome {
 	r.Number, r.Attempt, r.Paused, r.Requested, r.Created = 0, RotationAttempt{}, false, false, t.time
 	r.Tries, r.RetryAt, r.Failure, r.FailedAt = 0, 0, "", 0 // the new settings may fix the failure, so retry now
 	r.Reset, r.DryRunFailure, r.DryRunAt = false, "", 0
-	if have := find[Rotation](t, ObjRotation(r.Vault, r.Path)); have != nil {
+	have := find[Rotation](t, ObjRotation(r.Vault, r.Path))
+	if len(b.Base) > 0 {
+		if have == nil || !bytes.Equal(have.MAC, b.Base) {
+			return superseded(ObjRotation(r.Vault, r.Path))
+		}
+		if r.Every == have.Every && r.Cron == have.Cron && r.Zone == have.Zone && r.Window == have.Window {
+			r.NextRun = have.NextRun
+		}
+	}
+	if have != nil {
 		r.Reset = have.Reset
 		r.Number, r.Attempt, r.Paused, r.Requested, r.Created = have.Number, have.Attempt, have.Paused,
 			have.Requested, have.Created
@@ -383,8 +403,11 @@ func (b *RotationRun) apply(t *tx) outcome {
 	}
 	r := *have
 	r.RetryAt = 0 // a manual run skips the backoff
+	if head := find[Secret](t, ObjSecret(b.Vault, b.Path)); b.Now && head != nil {
+		t.put(objExposure(b.Vault, b.Path), &exposure{Through: head.Current})
+	}
 	number := r.Number
-	if !r.inProgress() {
+	if !r.inProgress() || b.Now && !r.Attempt.Pending() {
 		r.Requested = true
 		number++
 	}
@@ -576,6 +599,9 @@ func (t *tx) canRetire(r *Rotation) (why string, due bool) {
 		return "no old value to revoke", true
 	}
 	if e := find[exposure](t, objExposure(r.Vault, r.Path)); e.skipsGrace(r) {
+		if e.Principal == "" {
+			return "without grace: requested with --now", true
+		}
 		return "without grace: " + e.Principal + " was stopped", true
 	}
 	behind := 0

@@ -447,3 +447,26 @@ func TestWaysOutOfARotation(t *testing.T) {
 		t.Error("the next attempt would be a reset too")
 	}
 }
+
+func TestDerivedSettingsDoNotOverwriteNewerOnes(t *testing.T) {
+	w := newRotated(t, nil)
+	base := w.rotation()
+	set := func(mac string, change func(*fsm.Rotation)) fsm.Command {
+		r := base
+		r.MAC, r.NextRun = []byte(mac), base.NextRun+1
+		change(&r)
+		return w.do(&fsm.RotationSet{Rotation: r, Base: base.MAC})
+	}
+	w.ok(set("base", func(*fsm.Rotation) {}))
+	base = w.rotation()
+
+	w.ok(set("first", func(r *fsm.Rotation) { r.Grace++ }))
+	w.want(fsm.CodeSuperseded, set("second", func(r *fsm.Rotation) { r.Every++ }))
+	if r := w.rotation(); r.Grace != base.Grace+1 || r.NextRun != base.NextRun {
+		t.Errorf("before %+v, after %+v", base, r)
+	}
+	base = w.rotation()
+	if w.ok(set("second", func(r *fsm.Rotation) { r.Every++ })); w.rotation().NextRun == base.NextRun {
+		t.Error("a new schedule keeps the next run of the old one")
+	}
+}

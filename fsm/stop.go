@@ -6,14 +6,14 @@ package fsm
 // and do not fail the command.
 type PrincipalStop struct {
 	Disable PrincipalDisable
-	Rotate  []RotationRun
+	Rotate  []RotationRun // RotationRun.Now is implied
 }
 
 // exposure records which versions of a secret may be compromised, because a principal may have read
-// them before PrincipalStop disabled it.
+// them before PrincipalStop disabled it, or because a user said so with RotationRun.Now.
 type exposure struct {
 	Through   uint32 // versions up to and including this one are exposed
-	Principal string // the principal that PrincipalStop disabled most recently
+	Principal string // the principal that PrincipalStop disabled most recently; empty after RotationRun.Now
 }
 
 func objExposure(vault, path string) string { return "exposure/" + vault + "/" + path }
@@ -22,8 +22,8 @@ func (e *exposure) skipsGrace(r *Rotation) bool {
 	return e != nil && r.inProgress() && r.Attempt.Old <= e.Through
 }
 
-// WithoutGrace reports whether the rotation attempt in progress skips the grace period, because a
-// principal disabled by PrincipalStop may know the old value.
+// WithoutGrace reports whether the rotation attempt in progress skips the grace period, because the
+// old value may be compromised.
 func (s *Store) WithoutGrace(r *Rotation) bool {
 	e, ok := read[exposure](s, objExposure(r.Vault, r.Path))
 	return ok && e.skipsGrace(r)

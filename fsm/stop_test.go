@@ -37,3 +37,35 @@ func TestStopEndsOnlyWhatThePrincipalMayHave(t *testing.T) {
 	promote(4)
 	w.want(fsm.CodeSuperseded, retire()) // the grace period applies again
 }
+
+func TestRunNowEndsEveryValueThatMayHaveLeaked(t *testing.T) {
+	w := newRotated(t, nil)
+	now := func(attempt uint32) {
+		t.Helper()
+		if got := w.want(fsm.CodeOK, w.do(&fsm.RotationRun{Vault: "ml", Path: "db", Now: true})); got.Version != attempt {
+			t.Fatalf("the caller is told to wait for attempt %d, want %d", got.Version, attempt)
+		}
+	}
+	promote := func() { w.ok(w.advance(1, 2), w.advance(2, 3), w.advance(3, 4)) }
+	retire := func() fsm.Command { return w.advance(fsm.RotationPromoted, fsm.RotationRetiring) }
+	finish := func() { w.ok(retire(), w.advance(fsm.RotationRetiring, fsm.RotationRetired)) }
+
+	// Nobody has seen a pending value, so its attempt is enough.
+	w.ok(w.stage(2))
+	now(1)
+	promote()
+	if finish(); w.rotation().Requested {
+		t.Fatal("version 2 is rotated without need")
+	}
+
+	w.ok(w.stage(3))
+	promote()
+	w.want(fsm.CodeSuperseded, retire()) // the grace period applies again
+	now(3)
+	if finish(); !w.rotation().Requested {
+		t.Fatal("version 3 is not rotated")
+	}
+	w.ok(w.stage(4))
+	promote()
+	finish()
+}

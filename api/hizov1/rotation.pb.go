@@ -76,12 +76,74 @@ func (x *RotationRequest) GetPath() string {
 	return ""
 }
 
+type RunRotationRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Vault string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"` // Required.
+	Path  string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`   // Required.
+	// Revoke the current value as soon as the new one is current, regardless of the grace period and
+	// of consumers. An earlier rotation's grace period ends too.
+	Now           bool `protobuf:"varint,3,opt,name=now,proto3" json:"now,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RunRotationRequest) Reset() {
+	*x = RunRotationRequest{}
+	mi := &file_hizov1_rotation_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RunRotationRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RunRotationRequest) ProtoMessage() {}
+
+func (x *RunRotationRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_hizov1_rotation_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RunRotationRequest.ProtoReflect.Descriptor instead.
+func (*RunRotationRequest) Descriptor() ([]byte, []int) {
+	return file_hizov1_rotation_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *RunRotationRequest) GetVault() string {
+	if x != nil {
+		return x.Vault
+	}
+	return ""
+}
+
+func (x *RunRotationRequest) GetPath() string {
+	if x != nil {
+		return x.Path
+	}
+	return ""
+}
+
+func (x *RunRotationRequest) GetNow() bool {
+	if x != nil {
+		return x.Now
+	}
+	return false
+}
+
 type SetRotationRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Vault string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"` // Required.
 	Path  string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`   // Required.
-	// Required. One of: generated, postgresql, mariadb, mysql, redis, ldap, s3, rabbitmq, http-key,
-	// webhook, command.
+	// Needed for a new rotation. One of: generated, postgresql, mariadb, mysql, redis, ldap, s3,
+	// rabbitmq, http-key, webhook, command.
 	Target           string            `protobuf:"bytes,3,opt,name=target,proto3" json:"target,omitempty"`
 	Options          map[string]string `protobuf:"bytes,4,rep,name=options,proto3" json:"options,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // settings for the target server; must not contain secrets
 	EverySeconds     int64             `protobuf:"varint,5,opt,name=every_seconds,json=everySeconds,proto3" json:"every_seconds,omitempty"`                                            // set either every_seconds or cron
@@ -92,13 +154,17 @@ type SetRotationRequest struct {
 	WaitForConsumers bool              `protobuf:"varint,10,opt,name=wait_for_consumers,json=waitForConsumers,proto3" json:"wait_for_consumers,omitempty"`
 	DeadlineSeconds  int64             `protobuf:"varint,11,opt,name=deadline_seconds,json=deadlineSeconds,proto3" json:"deadline_seconds,omitempty"` // maximum wait if wait_for_consumers is set; 0 means 24 hours
 	RevokeIssued     bool              `protobuf:"varint,12,opt,name=revoke_issued,json=revokeIssued,proto3" json:"revoke_issued,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// The settings to change if the rotation exists: names of the fields above, or options.NAME for
+	// one option, which is removed if it is empty. The others are kept, except that a new target keeps
+	// no options. An empty list replaces all settings.
+	UpdateMask    []string `protobuf:"bytes,13,rep,name=update_mask,json=updateMask,proto3" json:"update_mask,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *SetRotationRequest) Reset() {
 	*x = SetRotationRequest{}
-	mi := &file_hizov1_rotation_proto_msgTypes[1]
+	mi := &file_hizov1_rotation_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -110,7 +176,7 @@ func (x *SetRotationRequest) String() string {
 func (*SetRotationRequest) ProtoMessage() {}
 
 func (x *SetRotationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_rotation_proto_msgTypes[1]
+	mi := &file_hizov1_rotation_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -123,7 +189,7 @@ func (x *SetRotationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetRotationRequest.ProtoReflect.Descriptor instead.
 func (*SetRotationRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_rotation_proto_rawDescGZIP(), []int{1}
+	return file_hizov1_rotation_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *SetRotationRequest) GetVault() string {
@@ -210,6 +276,13 @@ func (x *SetRotationRequest) GetRevokeIssued() bool {
 	return false
 }
 
+func (x *SetRotationRequest) GetUpdateMask() []string {
+	if x != nil {
+		return x.UpdateMask
+	}
+	return nil
+}
+
 type GetRotationRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`  // Required.
@@ -221,7 +294,7 @@ type GetRotationRequest struct {
 
 func (x *GetRotationRequest) Reset() {
 	*x = GetRotationRequest{}
-	mi := &file_hizov1_rotation_proto_msgTypes[2]
+	mi := &file_hizov1_rotation_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -233,7 +306,7 @@ func (x *GetRotationRequest) String() string {
 func (*GetRotationRequest) ProtoMessage() {}
 
 func (x *GetRotationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_rotation_proto_msgTypes[2]
+	mi := &file_hizov1_rotation_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -246,7 +319,7 @@ func (x *GetRotationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetRotationRequest.ProtoReflect.Descriptor instead.
 func (*GetRotationRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_rotation_proto_rawDescGZIP(), []int{2}
+	return file_hizov1_rotation_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *GetRotationRequest) GetVault() string {
@@ -283,7 +356,7 @@ type FollowRotationResponse struct {
 
 func (x *FollowRotationResponse) Reset() {
 	*x = FollowRotationResponse{}
-	mi := &file_hizov1_rotation_proto_msgTypes[3]
+	mi := &file_hizov1_rotation_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -295,7 +368,7 @@ func (x *FollowRotationResponse) String() string {
 func (*FollowRotationResponse) ProtoMessage() {}
 
 func (x *FollowRotationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_rotation_proto_msgTypes[3]
+	mi := &file_hizov1_rotation_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -308,7 +381,7 @@ func (x *FollowRotationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FollowRotationResponse.ProtoReflect.Descriptor instead.
 func (*FollowRotationResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_rotation_proto_rawDescGZIP(), []int{3}
+	return file_hizov1_rotation_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *FollowRotationResponse) GetRotation() *Rotation {
@@ -350,7 +423,7 @@ type ListRotationsRequest struct {
 
 func (x *ListRotationsRequest) Reset() {
 	*x = ListRotationsRequest{}
-	mi := &file_hizov1_rotation_proto_msgTypes[4]
+	mi := &file_hizov1_rotation_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -362,7 +435,7 @@ func (x *ListRotationsRequest) String() string {
 func (*ListRotationsRequest) ProtoMessage() {}
 
 func (x *ListRotationsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_rotation_proto_msgTypes[4]
+	mi := &file_hizov1_rotation_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -375,7 +448,7 @@ func (x *ListRotationsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRotationsRequest.ProtoReflect.Descriptor instead.
 func (*ListRotationsRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_rotation_proto_rawDescGZIP(), []int{4}
+	return file_hizov1_rotation_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *ListRotationsRequest) GetVault() string {
@@ -402,7 +475,7 @@ type ListRotationsResponse struct {
 
 func (x *ListRotationsResponse) Reset() {
 	*x = ListRotationsResponse{}
-	mi := &file_hizov1_rotation_proto_msgTypes[5]
+	mi := &file_hizov1_rotation_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -414,7 +487,7 @@ func (x *ListRotationsResponse) String() string {
 func (*ListRotationsResponse) ProtoMessage() {}
 
 func (x *ListRotationsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_rotation_proto_msgTypes[5]
+	mi := &file_hizov1_rotation_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -427,7 +500,7 @@ func (x *ListRotationsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRotationsResponse.ProtoReflect.Descriptor instead.
 func (*ListRotationsResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_rotation_proto_rawDescGZIP(), []int{5}
+	return file_hizov1_rotation_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *ListRotationsResponse) GetRotations() []*Rotation {
@@ -455,7 +528,7 @@ type DeleteRotationRequest struct {
 
 func (x *DeleteRotationRequest) Reset() {
 	*x = DeleteRotationRequest{}
-	mi := &file_hizov1_rotation_proto_msgTypes[6]
+	mi := &file_hizov1_rotation_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -467,7 +540,7 @@ func (x *DeleteRotationRequest) String() string {
 func (*DeleteRotationRequest) ProtoMessage() {}
 
 func (x *DeleteRotationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_rotation_proto_msgTypes[6]
+	mi := &file_hizov1_rotation_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -480,7 +553,7 @@ func (x *DeleteRotationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRotationRequest.ProtoReflect.Descriptor instead.
 func (*DeleteRotationRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_rotation_proto_rawDescGZIP(), []int{6}
+	return file_hizov1_rotation_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *DeleteRotationRequest) GetVault() string {
@@ -512,7 +585,7 @@ type DeleteRotationResponse struct {
 
 func (x *DeleteRotationResponse) Reset() {
 	*x = DeleteRotationResponse{}
-	mi := &file_hizov1_rotation_proto_msgTypes[7]
+	mi := &file_hizov1_rotation_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -524,7 +597,7 @@ func (x *DeleteRotationResponse) String() string {
 func (*DeleteRotationResponse) ProtoMessage() {}
 
 func (x *DeleteRotationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_rotation_proto_msgTypes[7]
+	mi := &file_hizov1_rotation_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -537,7 +610,7 @@ func (x *DeleteRotationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRotationResponse.ProtoReflect.Descriptor instead.
 func (*DeleteRotationResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_rotation_proto_rawDescGZIP(), []int{7}
+	return file_hizov1_rotation_proto_rawDescGZIP(), []int{8}
 }
 
 type RunRotationResponse struct {
@@ -549,7 +622,7 @@ type RunRotationResponse struct {
 
 func (x *RunRotationResponse) Reset() {
 	*x = RunRotationResponse{}
-	mi := &file_hizov1_rotation_proto_msgTypes[8]
+	mi := &file_hizov1_rotation_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -561,7 +634,7 @@ func (x *RunRotationResponse) String() string {
 func (*RunRotationResponse) ProtoMessage() {}
 
 func (x *RunRotationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_rotation_proto_msgTypes[8]
+	mi := &file_hizov1_rotation_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -574,7 +647,7 @@ func (x *RunRotationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RunRotationResponse.ProtoReflect.Descriptor instead.
 func (*RunRotationResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_rotation_proto_rawDescGZIP(), []int{8}
+	return file_hizov1_rotation_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *RunRotationResponse) GetAttempt() uint32 {
@@ -596,7 +669,7 @@ type DryRunRotationResponse struct {
 
 func (x *DryRunRotationResponse) Reset() {
 	*x = DryRunRotationResponse{}
-	mi := &file_hizov1_rotation_proto_msgTypes[9]
+	mi := &file_hizov1_rotation_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -608,7 +681,7 @@ func (x *DryRunRotationResponse) String() string {
 func (*DryRunRotationResponse) ProtoMessage() {}
 
 func (x *DryRunRotationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_rotation_proto_msgTypes[9]
+	mi := &file_hizov1_rotation_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -621,7 +694,7 @@ func (x *DryRunRotationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DryRunRotationResponse.ProtoReflect.Descriptor instead.
 func (*DryRunRotationResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_rotation_proto_rawDescGZIP(), []int{9}
+	return file_hizov1_rotation_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *DryRunRotationResponse) GetFindings() []*RotationFinding {
@@ -648,7 +721,7 @@ type RotationFinding struct {
 
 func (x *RotationFinding) Reset() {
 	*x = RotationFinding{}
-	mi := &file_hizov1_rotation_proto_msgTypes[10]
+	mi := &file_hizov1_rotation_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -660,7 +733,7 @@ func (x *RotationFinding) String() string {
 func (*RotationFinding) ProtoMessage() {}
 
 func (x *RotationFinding) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_rotation_proto_msgTypes[10]
+	mi := &file_hizov1_rotation_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -673,7 +746,7 @@ func (x *RotationFinding) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotationFinding.ProtoReflect.Descriptor instead.
 func (*RotationFinding) Descriptor() ([]byte, []int) {
-	return file_hizov1_rotation_proto_rawDescGZIP(), []int{10}
+	return file_hizov1_rotation_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *RotationFinding) GetResult() string {
@@ -748,7 +821,7 @@ type Rotation struct {
 
 func (x *Rotation) Reset() {
 	*x = Rotation{}
-	mi := &file_hizov1_rotation_proto_msgTypes[11]
+	mi := &file_hizov1_rotation_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -760,7 +833,7 @@ func (x *Rotation) String() string {
 func (*Rotation) ProtoMessage() {}
 
 func (x *Rotation) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_rotation_proto_msgTypes[11]
+	mi := &file_hizov1_rotation_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -773,7 +846,7 @@ func (x *Rotation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rotation.ProtoReflect.Descriptor instead.
 func (*Rotation) Descriptor() ([]byte, []int) {
-	return file_hizov1_rotation_proto_rawDescGZIP(), []int{11}
+	return file_hizov1_rotation_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Rotation) GetVault() string {
@@ -1045,7 +1118,7 @@ type Recipient struct {
 
 func (x *Recipient) Reset() {
 	*x = Recipient{}
-	mi := &file_hizov1_rotation_proto_msgTypes[12]
+	mi := &file_hizov1_rotation_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1057,7 +1130,7 @@ func (x *Recipient) String() string {
 func (*Recipient) ProtoMessage() {}
 
 func (x *Recipient) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_rotation_proto_msgTypes[12]
+	mi := &file_hizov1_rotation_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1070,7 +1143,7 @@ func (x *Recipient) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Recipient.ProtoReflect.Descriptor instead.
 func (*Recipient) Descriptor() ([]byte, []int) {
-	return file_hizov1_rotation_proto_rawDescGZIP(), []int{12}
+	return file_hizov1_rotation_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Recipient) GetPrincipal() string {
@@ -1134,7 +1207,7 @@ type LaggingConsumer struct {
 
 func (x *LaggingConsumer) Reset() {
 	*x = LaggingConsumer{}
-	mi := &file_hizov1_rotation_proto_msgTypes[13]
+	mi := &file_hizov1_rotation_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1146,7 +1219,7 @@ func (x *LaggingConsumer) String() string {
 func (*LaggingConsumer) ProtoMessage() {}
 
 func (x *LaggingConsumer) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_rotation_proto_msgTypes[13]
+	mi := &file_hizov1_rotation_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1159,7 +1232,7 @@ func (x *LaggingConsumer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LaggingConsumer.ProtoReflect.Descriptor instead.
 func (*LaggingConsumer) Descriptor() ([]byte, []int) {
-	return file_hizov1_rotation_proto_rawDescGZIP(), []int{13}
+	return file_hizov1_rotation_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *LaggingConsumer) GetPrincipal() string {
@@ -1199,7 +1272,7 @@ type RotationHistoryResponse struct {
 
 func (x *RotationHistoryResponse) Reset() {
 	*x = RotationHistoryResponse{}
-	mi := &file_hizov1_rotation_proto_msgTypes[14]
+	mi := &file_hizov1_rotation_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1211,7 +1284,7 @@ func (x *RotationHistoryResponse) String() string {
 func (*RotationHistoryResponse) ProtoMessage() {}
 
 func (x *RotationHistoryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_rotation_proto_msgTypes[14]
+	mi := &file_hizov1_rotation_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1224,7 +1297,7 @@ func (x *RotationHistoryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotationHistoryResponse.ProtoReflect.Descriptor instead.
 func (*RotationHistoryResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_rotation_proto_rawDescGZIP(), []int{14}
+	return file_hizov1_rotation_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *RotationHistoryResponse) GetAttempts() []*Attempt {
@@ -1252,7 +1325,7 @@ type Attempt struct {
 
 func (x *Attempt) Reset() {
 	*x = Attempt{}
-	mi := &file_hizov1_rotation_proto_msgTypes[15]
+	mi := &file_hizov1_rotation_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1264,7 +1337,7 @@ func (x *Attempt) String() string {
 func (*Attempt) ProtoMessage() {}
 
 func (x *Attempt) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_rotation_proto_msgTypes[15]
+	mi := &file_hizov1_rotation_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1277,7 +1350,7 @@ func (x *Attempt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Attempt.ProtoReflect.Descriptor instead.
 func (*Attempt) Descriptor() ([]byte, []int) {
-	return file_hizov1_rotation_proto_rawDescGZIP(), []int{15}
+	return file_hizov1_rotation_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Attempt) GetNumber() uint32 {
@@ -1363,7 +1436,7 @@ type FollowRotationResponse_Consumer struct {
 
 func (x *FollowRotationResponse_Consumer) Reset() {
 	*x = FollowRotationResponse_Consumer{}
-	mi := &file_hizov1_rotation_proto_msgTypes[17]
+	mi := &file_hizov1_rotation_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1375,7 +1448,7 @@ func (x *FollowRotationResponse_Consumer) String() string {
 func (*FollowRotationResponse_Consumer) ProtoMessage() {}
 
 func (x *FollowRotationResponse_Consumer) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_rotation_proto_msgTypes[17]
+	mi := &file_hizov1_rotation_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1388,7 +1461,7 @@ func (x *FollowRotationResponse_Consumer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FollowRotationResponse_Consumer.ProtoReflect.Descriptor instead.
 func (*FollowRotationResponse_Consumer) Descriptor() ([]byte, []int) {
-	return file_hizov1_rotation_proto_rawDescGZIP(), []int{3, 0}
+	return file_hizov1_rotation_proto_rawDescGZIP(), []int{4, 0}
 }
 
 func (x *FollowRotationResponse_Consumer) GetPrincipal() string {
@@ -1433,7 +1506,11 @@ const file_hizov1_rotation_proto_rawDesc = "" +
 	"\x15hizov1/rotation.proto\x12\ahizo.v1\";\n" +
 	"\x0fRotationRequest\x12\x14\n" +
 	"\x05vault\x18\x01 \x01(\tR\x05vault\x12\x12\n" +
-	"\x04path\x18\x02 \x01(\tR\x04path\"\xde\x03\n" +
+	"\x04path\x18\x02 \x01(\tR\x04path\"P\n" +
+	"\x12RunRotationRequest\x12\x14\n" +
+	"\x05vault\x18\x01 \x01(\tR\x05vault\x12\x12\n" +
+	"\x04path\x18\x02 \x01(\tR\x04path\x12\x10\n" +
+	"\x03now\x18\x03 \x01(\bR\x03now\"\xff\x03\n" +
 	"\x12SetRotationRequest\x12\x14\n" +
 	"\x05vault\x18\x01 \x01(\tR\x05vault\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x12\x16\n" +
@@ -1447,7 +1524,9 @@ const file_hizov1_rotation_proto_rawDesc = "" +
 	"\x12wait_for_consumers\x18\n" +
 	" \x01(\bR\x10waitForConsumers\x12)\n" +
 	"\x10deadline_seconds\x18\v \x01(\x03R\x0fdeadlineSeconds\x12#\n" +
-	"\rrevoke_issued\x18\f \x01(\bR\frevokeIssued\x1a:\n" +
+	"\rrevoke_issued\x18\f \x01(\bR\frevokeIssued\x12\x1f\n" +
+	"\vupdate_mask\x18\r \x03(\tR\n" +
+	"updateMask\x1a:\n" +
 	"\fOptionsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"T\n" +
@@ -1563,14 +1642,14 @@ const file_hizov1_rotation_proto_rawDesc = "" +
 	"\x06detail\x18\b \x01(\tR\x06detail\x12\x1a\n" +
 	"\bfailures\x18\t \x01(\rR\bfailures\x12\x1c\n" +
 	"\trequested\x18\n" +
-	" \x01(\bR\trequested2\xea\x05\n" +
+	" \x01(\bR\trequested2\xf0\x05\n" +
 	"\x0fRotationService\x125\n" +
 	"\x03Set\x12\x1b.hizo.v1.SetRotationRequest\x1a\x11.hizo.v1.Rotation\x12J\n" +
 	"\x04List\x12\x1d.hizo.v1.ListRotationsRequest\x1a\x1e.hizo.v1.ListRotationsResponse\"\x03\x90\x02\x01\x12:\n" +
 	"\x03Get\x12\x1b.hizo.v1.GetRotationRequest\x1a\x11.hizo.v1.Rotation\"\x03\x90\x02\x01\x12J\n" +
-	"\x06Follow\x12\x18.hizo.v1.RotationRequest\x1a\x1f.hizo.v1.FollowRotationResponse\"\x03\x90\x02\x010\x01\x12=\n" +
-	"\x03Run\x12\x18.hizo.v1.RotationRequest\x1a\x1c.hizo.v1.RunRotationResponse\x12?\n" +
-	"\x05Reset\x12\x18.hizo.v1.RotationRequest\x1a\x1c.hizo.v1.RunRotationResponse\x12H\n" +
+	"\x06Follow\x12\x18.hizo.v1.RotationRequest\x1a\x1f.hizo.v1.FollowRotationResponse\"\x03\x90\x02\x010\x01\x12@\n" +
+	"\x03Run\x12\x1b.hizo.v1.RunRotationRequest\x1a\x1c.hizo.v1.RunRotationResponse\x12B\n" +
+	"\x05Reset\x12\x1b.hizo.v1.RunRotationRequest\x1a\x1c.hizo.v1.RunRotationResponse\x12H\n" +
 	"\x06DryRun\x12\x18.hizo.v1.RotationRequest\x1a\x1f.hizo.v1.DryRunRotationResponse\"\x03\x90\x02\x01\x124\n" +
 	"\x05Pause\x12\x18.hizo.v1.RotationRequest\x1a\x11.hizo.v1.Rotation\x125\n" +
 	"\x06Resume\x12\x18.hizo.v1.RotationRequest\x1a\x11.hizo.v1.Rotation\x12J\n" +
@@ -1589,61 +1668,62 @@ func file_hizov1_rotation_proto_rawDescGZIP() []byte {
 	return file_hizov1_rotation_proto_rawDescData
 }
 
-var file_hizov1_rotation_proto_msgTypes = make([]protoimpl.MessageInfo, 19)
+var file_hizov1_rotation_proto_msgTypes = make([]protoimpl.MessageInfo, 20)
 var file_hizov1_rotation_proto_goTypes = []any{
 	(*RotationRequest)(nil),                 // 0: hizo.v1.RotationRequest
-	(*SetRotationRequest)(nil),              // 1: hizo.v1.SetRotationRequest
-	(*GetRotationRequest)(nil),              // 2: hizo.v1.GetRotationRequest
-	(*FollowRotationResponse)(nil),          // 3: hizo.v1.FollowRotationResponse
-	(*ListRotationsRequest)(nil),            // 4: hizo.v1.ListRotationsRequest
-	(*ListRotationsResponse)(nil),           // 5: hizo.v1.ListRotationsResponse
-	(*DeleteRotationRequest)(nil),           // 6: hizo.v1.DeleteRotationRequest
-	(*DeleteRotationResponse)(nil),          // 7: hizo.v1.DeleteRotationResponse
-	(*RunRotationResponse)(nil),             // 8: hizo.v1.RunRotationResponse
-	(*DryRunRotationResponse)(nil),          // 9: hizo.v1.DryRunRotationResponse
-	(*RotationFinding)(nil),                 // 10: hizo.v1.RotationFinding
-	(*Rotation)(nil),                        // 11: hizo.v1.Rotation
-	(*Recipient)(nil),                       // 12: hizo.v1.Recipient
-	(*LaggingConsumer)(nil),                 // 13: hizo.v1.LaggingConsumer
-	(*RotationHistoryResponse)(nil),         // 14: hizo.v1.RotationHistoryResponse
-	(*Attempt)(nil),                         // 15: hizo.v1.Attempt
-	nil,                                     // 16: hizo.v1.SetRotationRequest.OptionsEntry
-	(*FollowRotationResponse_Consumer)(nil), // 17: hizo.v1.FollowRotationResponse.Consumer
-	nil,                                     // 18: hizo.v1.Rotation.OptionsEntry
+	(*RunRotationRequest)(nil),              // 1: hizo.v1.RunRotationRequest
+	(*SetRotationRequest)(nil),              // 2: hizo.v1.SetRotationRequest
+	(*GetRotationRequest)(nil),              // 3: hizo.v1.GetRotationRequest
+	(*FollowRotationResponse)(nil),          // 4: hizo.v1.FollowRotationResponse
+	(*ListRotationsRequest)(nil),            // 5: hizo.v1.ListRotationsRequest
+	(*ListRotationsResponse)(nil),           // 6: hizo.v1.ListRotationsResponse
+	(*DeleteRotationRequest)(nil),           // 7: hizo.v1.DeleteRotationRequest
+	(*DeleteRotationResponse)(nil),          // 8: hizo.v1.DeleteRotationResponse
+	(*RunRotationResponse)(nil),             // 9: hizo.v1.RunRotationResponse
+	(*DryRunRotationResponse)(nil),          // 10: hizo.v1.DryRunRotationResponse
+	(*RotationFinding)(nil),                 // 11: hizo.v1.RotationFinding
+	(*Rotation)(nil),                        // 12: hizo.v1.Rotation
+	(*Recipient)(nil),                       // 13: hizo.v1.Recipient
+	(*LaggingConsumer)(nil),                 // 14: hizo.v1.LaggingConsumer
+	(*RotationHistoryResponse)(nil),         // 15: hizo.v1.RotationHistoryResponse
+	(*Attempt)(nil),                         // 16: hizo.v1.Attempt
+	nil,                                     // 17: hizo.v1.SetRotationRequest.OptionsEntry
+	(*FollowRotationResponse_Consumer)(nil), // 18: hizo.v1.FollowRotationResponse.Consumer
+	nil,                                     // 19: hizo.v1.Rotation.OptionsEntry
 }
 var file_hizov1_rotation_proto_depIdxs = []int32{
-	16, // 0: hizo.v1.SetRotationRequest.options:type_name -> hizo.v1.SetRotationRequest.OptionsEntry
-	11, // 1: hizo.v1.FollowRotationResponse.rotation:type_name -> hizo.v1.Rotation
-	14, // 2: hizo.v1.FollowRotationResponse.history:type_name -> hizo.v1.RotationHistoryResponse
-	17, // 3: hizo.v1.FollowRotationResponse.consumers:type_name -> hizo.v1.FollowRotationResponse.Consumer
-	11, // 4: hizo.v1.ListRotationsResponse.rotations:type_name -> hizo.v1.Rotation
-	10, // 5: hizo.v1.DryRunRotationResponse.findings:type_name -> hizo.v1.RotationFinding
-	18, // 6: hizo.v1.Rotation.options:type_name -> hizo.v1.Rotation.OptionsEntry
-	12, // 7: hizo.v1.Rotation.recipients:type_name -> hizo.v1.Recipient
-	13, // 8: hizo.v1.Rotation.lagging:type_name -> hizo.v1.LaggingConsumer
-	15, // 9: hizo.v1.RotationHistoryResponse.attempts:type_name -> hizo.v1.Attempt
-	1,  // 10: hizo.v1.RotationService.Set:input_type -> hizo.v1.SetRotationRequest
-	4,  // 11: hizo.v1.RotationService.List:input_type -> hizo.v1.ListRotationsRequest
-	2,  // 12: hizo.v1.RotationService.Get:input_type -> hizo.v1.GetRotationRequest
+	17, // 0: hizo.v1.SetRotationRequest.options:type_name -> hizo.v1.SetRotationRequest.OptionsEntry
+	12, // 1: hizo.v1.FollowRotationResponse.rotation:type_name -> hizo.v1.Rotation
+	15, // 2: hizo.v1.FollowRotationResponse.history:type_name -> hizo.v1.RotationHistoryResponse
+	18, // 3: hizo.v1.FollowRotationResponse.consumers:type_name -> hizo.v1.FollowRotationResponse.Consumer
+	12, // 4: hizo.v1.ListRotationsResponse.rotations:type_name -> hizo.v1.Rotation
+	11, // 5: hizo.v1.DryRunRotationResponse.findings:type_name -> hizo.v1.RotationFinding
+	19, // 6: hizo.v1.Rotation.options:type_name -> hizo.v1.Rotation.OptionsEntry
+	13, // 7: hizo.v1.Rotation.recipients:type_name -> hizo.v1.Recipient
+	14, // 8: hizo.v1.Rotation.lagging:type_name -> hizo.v1.LaggingConsumer
+	16, // 9: hizo.v1.RotationHistoryResponse.attempts:type_name -> hizo.v1.Attempt
+	2,  // 10: hizo.v1.RotationService.Set:input_type -> hizo.v1.SetRotationRequest
+	5,  // 11: hizo.v1.RotationService.List:input_type -> hizo.v1.ListRotationsRequest
+	3,  // 12: hizo.v1.RotationService.Get:input_type -> hizo.v1.GetRotationRequest
 	0,  // 13: hizo.v1.RotationService.Follow:input_type -> hizo.v1.RotationRequest
-	0,  // 14: hizo.v1.RotationService.Run:input_type -> hizo.v1.RotationRequest
-	0,  // 15: hizo.v1.RotationService.Reset:input_type -> hizo.v1.RotationRequest
+	1,  // 14: hizo.v1.RotationService.Run:input_type -> hizo.v1.RunRotationRequest
+	1,  // 15: hizo.v1.RotationService.Reset:input_type -> hizo.v1.RunRotationRequest
 	0,  // 16: hizo.v1.RotationService.DryRun:input_type -> hizo.v1.RotationRequest
 	0,  // 17: hizo.v1.RotationService.Pause:input_type -> hizo.v1.RotationRequest
 	0,  // 18: hizo.v1.RotationService.Resume:input_type -> hizo.v1.RotationRequest
 	0,  // 19: hizo.v1.RotationService.History:input_type -> hizo.v1.RotationRequest
-	6,  // 20: hizo.v1.RotationService.Delete:input_type -> hizo.v1.DeleteRotationRequest
-	11, // 21: hizo.v1.RotationService.Set:output_type -> hizo.v1.Rotation
-	5,  // 22: hizo.v1.RotationService.List:output_type -> hizo.v1.ListRotationsResponse
-	11, // 23: hizo.v1.RotationService.Get:output_type -> hizo.v1.Rotation
-	3,  // 24: hizo.v1.RotationService.Follow:output_type -> hizo.v1.FollowRotationResponse
-	8,  // 25: hizo.v1.RotationService.Run:output_type -> hizo.v1.RunRotationResponse
-	8,  // 26: hizo.v1.RotationService.Reset:output_type -> hizo.v1.RunRotationResponse
-	9,  // 27: hizo.v1.RotationService.DryRun:output_type -> hizo.v1.DryRunRotationResponse
-	11, // 28: hizo.v1.RotationService.Pause:output_type -> hizo.v1.Rotation
-	11, // 29: hizo.v1.RotationService.Resume:output_type -> hizo.v1.Rotation
-	14, // 30: hizo.v1.RotationService.History:output_type -> hizo.v1.RotationHistoryResponse
-	7,  // 31: hizo.v1.RotationService.Delete:output_type -> hizo.v1.DeleteRotationResponse
+	7,  // 20: hizo.v1.RotationService.Delete:input_type -> hizo.v1.DeleteRotationRequest
+	12, // 21: hizo.v1.RotationService.Set:output_type -> hizo.v1.Rotation
+	6,  // 22: hizo.v1.RotationService.List:output_type -> hizo.v1.ListRotationsResponse
+	12, // 23: hizo.v1.RotationService.Get:output_type -> hizo.v1.Rotation
+	4,  // 24: hizo.v1.RotationService.Follow:output_type -> hizo.v1.FollowRotationResponse
+	9,  // 25: hizo.v1.RotationService.Run:output_type -> hizo.v1.RunRotationResponse
+	9,  // 26: hizo.v1.RotationService.Reset:output_type -> hizo.v1.RunRotationResponse
+	10, // 27: hizo.v1.RotationService.DryRun:output_type -> hizo.v1.DryRunRotationResponse
+	12, // 28: hizo.v1.RotationService.Pause:output_type -> hizo.v1.Rotation
+	12, // 29: hizo.v1.RotationService.Resume:output_type -> hizo.v1.Rotation
+	15, // 30: hizo.v1.RotationService.History:output_type -> hizo.v1.RotationHistoryResponse
+	8,  // 31: hizo.v1.RotationService.Delete:output_type -> hizo.v1.DeleteRotationResponse
 	21, // [21:32] is the sub-list for method output_type
 	10, // [10:21] is the sub-list for method input_type
 	10, // [10:10] is the sub-list for extension type_name
@@ -1656,14 +1736,14 @@ func file_hizov1_rotation_proto_init() {
 	if File_hizov1_rotation_proto != nil {
 		return
 	}
-	file_hizov1_rotation_proto_msgTypes[4].OneofWrappers = []any{}
+	file_hizov1_rotation_proto_msgTypes[5].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_hizov1_rotation_proto_rawDesc), len(file_hizov1_rotation_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   19,
+			NumMessages:   20,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

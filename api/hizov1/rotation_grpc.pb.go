@@ -52,10 +52,10 @@ type RotationServiceClient interface {
 	// stream is audited once, when it opens.
 	Follow(ctx context.Context, in *RotationRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[FollowRotationResponse], error)
 	// Run starts rotating the secret immediately, regardless of the schedule.
-	Run(ctx context.Context, in *RotationRequest, opts ...grpc.CallOption) (*RunRotationResponse, error)
+	Run(ctx context.Context, in *RunRotationRequest, opts ...grpc.CallOption) (*RunRotationResponse, error)
 	// Reset starts a rotation without first verifying that the secret's current value works on the
 	// target server. It fails while a rotation is in progress.
-	Reset(ctx context.Context, in *RotationRequest, opts ...grpc.CallOption) (*RunRotationResponse, error)
+	Reset(ctx context.Context, in *RunRotationRequest, opts ...grpc.CallOption) (*RunRotationResponse, error)
 	// DryRun checks the prerequisites of a rotation without changing the target server. It takes at
 	// most 25 seconds.
 	DryRun(ctx context.Context, in *RotationRequest, opts ...grpc.CallOption) (*DryRunRotationResponse, error)
@@ -127,7 +127,7 @@ func (c *rotationServiceClient) Follow(ctx context.Context, in *RotationRequest,
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type RotationService_FollowClient = grpc.ServerStreamingClient[FollowRotationResponse]
 
-func (c *rotationServiceClient) Run(ctx context.Context, in *RotationRequest, opts ...grpc.CallOption) (*RunRotationResponse, error) {
+func (c *rotationServiceClient) Run(ctx context.Context, in *RunRotationRequest, opts ...grpc.CallOption) (*RunRotationResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(RunRotationResponse)
 	err := c.cc.Invoke(ctx, RotationService_Run_FullMethodName, in, out, cOpts...)
@@ -137,7 +137,7 @@ func (c *rotationServiceClient) Run(ctx context.Context, in *RotationRequest, op
 	return out, nil
 }
 
-func (c *rotationServiceClient) Reset(ctx context.Context, in *RotationRequest, opts ...grpc.CallOption) (*RunRotationResponse, error) {
+func (c *rotationServiceClient) Reset(ctx context.Context, in *RunRotationRequest, opts ...grpc.CallOption) (*RunRotationResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(RunRotationResponse)
 	err := c.cc.Invoke(ctx, RotationService_Reset_FullMethodName, in, out, cOpts...)
@@ -214,10 +214,10 @@ type RotationServiceServer interface {
 	// stream is audited once, when it opens.
 	Follow(*RotationRequest, grpc.ServerStreamingServer[FollowRotationResponse]) error
 	// Run starts rotating the secret immediately, regardless of the schedule.
-	Run(context.Context, *RotationRequest) (*RunRotationResponse, error)
+	Run(context.Context, *RunRotationRequest) (*RunRotationResponse, error)
 	// Reset starts a rotation without first verifying that the secret's current value works on the
 	// target server. It fails while a rotation is in progress.
-	Reset(context.Context, *RotationRequest) (*RunRotationResponse, error)
+	Reset(context.Context, *RunRotationRequest) (*RunRotationResponse, error)
 	// DryRun checks the prerequisites of a rotation without changing the target server. It takes at
 	// most 25 seconds.
 	DryRun(context.Context, *RotationRequest) (*DryRunRotationResponse, error)
@@ -252,10 +252,10 @@ func (UnimplementedRotationServiceServer) Get(context.Context, *GetRotationReque
 func (UnimplementedRotationServiceServer) Follow(*RotationRequest, grpc.ServerStreamingServer[FollowRotationResponse]) error {
 	return status.Error(codes.Unimplemented, "method Follow not implemented")
 }
-func (UnimplementedRotationServiceServer) Run(context.Context, *RotationRequest) (*RunRotationResponse, error) {
+func (UnimplementedRotationServiceServer) Run(context.Context, *RunRotationRequest) (*RunRotationResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Run not implemented")
 }
-func (UnimplementedRotationServiceServer) Reset(context.Context, *RotationRequest) (*RunRotationResponse, error) {
+func (UnimplementedRotationServiceServer) Reset(context.Context, *RunRotationRequest) (*RunRotationResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Reset not implemented")
 }
 func (UnimplementedRotationServiceServer) DryRun(context.Context, *RotationRequest) (*DryRunRotationResponse, error) {
@@ -360,7 +360,7 @@ func _RotationService_Follow_Handler(srv interface{}, stream grpc.ServerStream) 
 type RotationService_FollowServer = grpc.ServerStreamingServer[FollowRotationResponse]
 
 func _RotationService_Run_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(RotationRequest)
+	in := new(RunRotationRequest)
 	if err := dec(in); err != nil {
 		return nil, err
 	}
@@ -372,13 +372,13 @@ func _RotationService_Run_Handler(srv interface{}, ctx context.Context, dec func
 		FullMethod: RotationService_Run_FullMethodName,
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(RotationServiceServer).Run(ctx, req.(*RotationRequest))
+		return srv.(RotationServiceServer).Run(ctx, req.(*RunRotationRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
 
 func _RotationService_Reset_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(RotationRequest)
+	in := new(RunRotationRequest)
 	if err := dec(in); err != nil {
 		return nil, err
 	}
@@ -390,7 +390,7 @@ func _RotationService_Reset_Handler(srv interface{}, ctx context.Context, dec fu
 		FullMethod: RotationService_Reset_FullMethodName,
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(RotationServiceServer).Reset(ctx, req.(*RotationRequest))
+		return srv.(RotationServiceServer).Reset(ctx, req.(*RunRotationRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }

@@ -147,7 +147,7 @@ var dependencies = map[string]func(t *testing.T, f *fault, m mode) *lab{
 			Vault: "ml", Path: "cache", Target: "redis", EverySeconds: 3600,
 			Options: map[string]string{"host": host, "port": port, "admin": "ml/admin"},
 		}))
-		must(l.Engineer.Rotations().Run(t.Context(), &hizov1.RotationRequest{Vault: "ml", Path: "cache"}))
+		must(l.Engineer.Rotations().Run(t.Context(), &hizov1.RunRotationRequest{Vault: "ml", Path: "cache"}))
 		return l.awaitHit(f)
 	},
 	"The trace collector": func(t *testing.T, f *fault, m mode) *lab {

@@ -71,7 +71,7 @@ func (w *Workload) rotations(ctx context.Context) {
 		})
 		call, cancel := context.WithTimeout(ctx, callTimeout)
 		r, err := c.Rotations().Run(client.WithRequestID(call, e.Request),
-			&hizov1.RotationRequest{Vault: Vault, Path: rotated})
+			&hizov1.RunRotationRequest{Vault: Vault, Path: rotated})
 		cancel()
 		e = outcome(e, err)
 		e.Version = r.GetAttempt()

@@ -171,9 +171,10 @@ var examples = []struct {
 		"hizo rotation set ml/db --cron '0 3 * * *' --target postgresql --option host=$PGHOST " +
 			"--option port=$PGPORT --option ca=@db-ca.pem --option database=train --option admin=ml/db-admin " +
 			"--option roles=train_a,train_b",
+		"hizo rotation set ml/db --grace 1h",
 	}},
 	{"rotation test", []string{"hizo rotation test ml/db"}},
-	{"rotation run", []string{"hizo rotation run ml/db --wait"}},
+	{"rotation run", []string{"hizo rotation run ml/db --wait", "hizo rotation run ml/db --now"}},
 	{"rotation list", []string{"hizo rotation list ml"}},
 	{"rotation status", []string{"hizo rotation status ml/db"}},
 	{"rotation history", []string{"hizo rotation history ml/db"}},

@@ -142,7 +142,7 @@ func TestS3ClientChangesOver(t *testing.T) {
 	if key := request(0); key != old.ID {
 		t.Fatalf("the job began with the key %s", key)
 	}
-	must(c.Engineer.Rotations().Run(ctx, &hizov1.RotationRequest{Vault: "ml", Path: "s3"}))
+	must(c.Engineer.Rotations().Run(ctx, &hizov1.RunRotationRequest{Vault: "ml", Path: "s3"}))
 	r := await("promoted")
 	if len(r.GetRecipients()) != 1 || r.GetRetiresUnix() != r.GetRecipients()[0].GetUntilUnix()+60 {
 		t.Fatalf("the old key does not end a minute after its end date: %v", r)

@@ -56,7 +56,7 @@ func TestLeaderProcessKilledDuringRotation(t *testing.T) {
 		t.Fatal(err)
 	}
 	of := &hizov1.RotationRequest{Vault: "ml", Path: "db"}
-	must(c.Rotations().Run(ctx, of))
+	must(c.Rotations().Run(ctx, &hizov1.RunRotationRequest{Vault: "ml", Path: "db"}))
 	await(t, "the change to wait in PostgreSQL", func() bool {
 		return pg.Query(t,
 			"SELECT count(*)::text FROM pg_stat_activity WHERE wait_event_type = 'Lock' AND query LIKE 'ALTER%'")[0] != "0"

@@ -40,7 +40,8 @@ func (r *Random) rotation(who string) fsm.Command {
 				Rotate:  []fsm.RotationRun{{Vault: have.Vault, Path: have.Path}},
 			})
 		}
-		return r.Command(who, "rotation.run", on, &fsm.RotationRun{Vault: have.Vault, Path: have.Path})
+		return r.Command(who, "rotation.run", on,
+			&fsm.RotationRun{Vault: have.Vault, Path: have.Path, Now: have.Number%3 == 2})
 	}
 	a := have.Attempt
 	fromLeader := func(body fsm.Body) fsm.Command {

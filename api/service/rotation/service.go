@@ -10,7 +10,7 @@ import (
 	"iter"
 	"maps"
 	"slices"
-	"sync"
+	"strings"
 	"time"
 
 	"google.golang.org/grpc"
@@ -96,33 +96,41 @@ func (s *Service) Set(ctx context.Context, req *hizov1.SetRotationRequest) (*hiz
 	if err != nil {
 		return nil, err
 	}
-	t.Detail = "target " + request.Truncate(req.GetTarget(), maxTargetKind)
-	// Check the options only after authorization, because the error messages reveal this node's
-	// configuration.
-	checked := sync.OnceValues(func() (*parsedRotation, error) { return s.parseRotation(ctx, req) })
-	subjects := []gate.Subject{t}
-	if admin := req.GetOptions()[rotation.OptionAdmin]; admin != "" {
-		// The rotation will use the admin credential. That requires its own permission, and is
-		// audited separately.
-		where, err := grant.ParseAdmin(req.GetVault(), admin)
-		if err != nil {
-			return nil, err
-		}
-		use, err := request.OnSecret(policy.RotationUse, where.Vault, where.Path)
-		if err != nil {
-			return nil, err
-		}
-		use.Detail = "for the rotation of " + t.Name
-		subjects = append(subjects, use)
+	// Validate the parts of the request that need no state before it is authorized and audited.
+	if _, err := mergeSettings(req, &fsm.Rotation{}); err != nil {
+		return nil, err
 	}
+	if _, err := setSubjects(t, req); err != nil {
+		return nil, err
+	}
+	var (
+		settings *hizov1.SetRotationRequest // req, completed with the stored settings
+		base     []byte                     // MAC of those stored settings
+	)
 	res, err := s.gate.Do(ctx, &gate.Call{
-		Subjects: subjects, Mutation: req,
+		Mutation: req,
+		Prepare: func(a *gate.Attempt) (err error) {
+			settings, base = req, nil
+			// Stored settings must not influence what an unauthorized caller is told.
+			if len(req.GetUpdateMask()) > 0 && s.gate.Allows(a, t) {
+				if settings, base, err = withStored(a, req); err != nil {
+					return err
+				}
+			}
+			a.Subjects, err = setSubjects(t, settings)
+			return err
+		},
 		Body: func(a *gate.Attempt) (fsm.Body, error) {
+			req := settings
 			if _, ok := a.Store.Vault(req.GetVault()); !ok {
 				return nil, apierror.NotFound("vault %s not found: create it with `hizo vault create`",
 					req.GetVault())
 			}
-			if err := grant.CheckRevealable(a, req.GetTarget(), subjects...); err != nil {
+			if req.GetTarget() == "" || req.GetEverySeconds() == 0 && req.GetCron() == "" {
+				return nil, apierror.Invalid("request", "a rotation needs a target and a schedule: "+
+					"pass --target, and --every 24h or --cron \"0 3 * * *\"")
+			}
+			if err := grant.CheckRevealable(a, req.GetTarget(), a.Subjects...); err != nil {
 				return nil, err
 			}
 			if s.engine == nil {
@@ -132,7 +140,9 @@ func (s *Service) Set(ctx context.Context, req *hizov1.SetRotationRequest) (*hiz
 			if err := grant.CheckAllowlist(ctx, a, req.GetVault(), needed...); err != nil {
 				return nil, err
 			}
-			r, err := checked()
+			// Check the options only after authorization, because the error messages reveal this
+			// node's configuration.
+			r, err := s.parseRotation(ctx, req)
 			if err != nil {
 				return nil, err
 			}
@@ -149,7 +159,7 @@ func (s *Service) Set(ctx context.Context, req *hizov1.SetRotationRequest) (*hiz
 			body := r.Rotation
 			body.NextRun, body.By = next.UnixMilli(), a.Caller.Name
 			body.MAC, err = a.MAC(body)
-			return &fsm.RotationSet{Rotation: body}, err
+			return &fsm.RotationSet{Rotation: body, Base: base}, err
 		},
 	})
 	if err != nil {
@@ -413,15 +423,15 @@ func (s *Service) awaitRotation(ctx context.Context, store *fsm.Store, req *hizo
 }
 
 // Run requests an immediate rotation attempt.
-func (s *Service) Run(ctx context.Context, req *hizov1.RotationRequest) (*hizov1.RunRotationResponse, error) {
+func (s *Service) Run(ctx context.Context, req *hizov1.RunRotationRequest) (*hizov1.RunRotationResponse, error) {
 	return s.run(ctx, req, "", func(*gate.Attempt) (fsm.Body, error) {
-		return &fsm.RotationRun{Vault: req.GetVault(), Path: req.GetPath()}, nil
+		return &fsm.RotationRun{Vault: req.GetVault(), Path: req.GetPath(), Now: req.GetNow()}, nil
 	})
 }
 
 // Reset requests a rotation attempt that does not verify the current password first. The attempt
 // uses the admin credential to set a new password for the account named in the secret.
-func (s *Service) Reset(ctx context.Context, req *hizov1.RotationRequest) (*hizov1.RunRotationResponse, error) {
+func (s *Service) Reset(ctx context.Context, req *hizov1.RunRotationRequest) (*hizov1.RunRotationResponse, error) {
 	return s.run(ctx, req, "reset: without proof of the current value", func(a *gate.Attempt) (fsm.Body, error) {
 		r, _ := a.Store.Rotation(req.GetVault(), req.GetPath())
 		if admin := r.Options.Map()[rotation.OptionAdmin]; admin != "" {
@@ -429,18 +439,20 @@ func (s *Service) Reset(ctx context.Context, req *hizov1.RotationRequest) (*hizo
 				return nil, err
 			}
 		}
-		return &fsm.RotationReset{Vault: req.GetVault(), Path: req.GetPath()}, nil
+		return &fsm.RotationReset{Vault: req.GetVault(), Path: req.GetPath(), Now: req.GetNow()}, nil
 	})
 }
 
 func (s *Service) run(
-	ctx context.Context, req *hizov1.RotationRequest, detail string, body func(*gate.Attempt) (fsm.Body, error),
+	ctx context.Context, req *hizov1.RunRotationRequest, detail string, body func(*gate.Attempt) (fsm.Body, error),
 ) (*hizov1.RunRotationResponse, error) {
 	t, err := request.OnSecret(policy.RotationRun, req.GetVault(), req.GetPath())
 	if err != nil {
 		return nil, err
 	}
-	t.Detail = detail
+	if t.Detail = detail; req.GetNow() {
+		t.Detail = strings.TrimSuffix("now: without a grace period; "+detail, "; ")
+	}
 	res, err := s.gate.Do(ctx, &gate.Call{
 		Subjects: []gate.Subject{t}, Mutation: req, Body: body,
 	})

@@ -162,7 +162,7 @@ func (l *load) passwordLogin(ctx context.Context, i int) error {
 // rotate changes the password in Redis, and waits for the end of the rotation.
 func (l *load) rotate(ctx context.Context, _ int) error {
 	which := &hizov1.RotationRequest{Vault: vault, Path: rotated}
-	begun, err := l.admin.Rotations().Run(ctx, which)
+	begun, err := l.admin.Rotations().Run(ctx, &hizov1.RunRotationRequest{Vault: vault, Path: rotated})
 	if err != nil {
 		return err
 	}

@@ -178,3 +178,18 @@ before() {
     'backup verify') cp "$BACKUPS"/*.hizobackup hizo.hizobackup ;;
   esac
 }
+
+# rotated_database leaves ml/db as the guide to database rotation does, and its password in $leaked.
+rotated_database() {
+  leaked=$(openssl rand -hex 16) rotator=$(openssl rand -hex 16)
+  psql postgres -c 'CREATE DATABASE train'
+  psql train -c "CREATE ROLE hizo_rotator LOGIN CREATEROLE PASSWORD '$rotator'; SET ROLE hizo_rotator;
+    CREATE ROLE train_a LOGIN PASSWORD '$leaked'; CREATE ROLE train_b LOGIN"
+  hizo vault create ml
+  printf %s "$rotator" | hizo secret put ml/db-admin username=hizo_rotator password=-
+  printf %s "$leaked" | hizo secret put ml/db username=train_a password=-
+  hizo rotation set ml/db --every 720h --target postgresql --option host="$PGHOST" --option port="$PGPORT" \
+    --option ca=@db-ca.pem --option database=train --option admin=ml/db-admin --option roles=train_a,train_b \
+    --grace 1h --wait-for-consumers
+  PGPASSWORD=$leaked psql -U train_a train -c 'SELECT 1'
+}

@@ -10,20 +10,31 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/cli"
 )
 
-// Start requests a rotation of a secret. If `reset` is true, the cluster skips its check that the
-// current value still works. The `before` argument is the rotation status that the caller fetched
-// earlier, or nil. Start returns a [cli.RotationFailedError] if an earlier rotation of the secret
-// is still in progress.
+// Options modify a requested rotation.
+type Options struct {
+	Reset bool // skip the check that the current value still works
+	Now   bool // skip the grace period
+}
+
+// Start requests a rotation of a secret. The `before` argument is the rotation status that the
+// caller fetched earlier, or nil. Start returns a [cli.RotationFailedError] if an earlier rotation
+// of the secret keeps a new one from starting.
 func Start(
-	s *cli.Session, cl *client.Client, secret cli.SecretName, reset bool, before *hizov1.Rotation,
+	s *cli.Session, cl *client.Client, secret cli.SecretName, how Options, before *hizov1.Rotation,
 ) (*hizov1.RunRotationResponse, error) {
 	run := cl.Rotations().Run
-	if reset {
+	if how.Reset {
 		run = cl.Rotations().Reset
 	}
-	asked, err := run(s.Ctx, &hizov1.RotationRequest{Vault: secret.Vault, Path: secret.Path})
+	asked, err := run(s.Ctx, &hizov1.RunRotationRequest{Vault: secret.Vault, Path: secret.Path, Now: how.Now})
 	if err != nil {
 		return nil, err
+	}
+	if how.Now {
+		for _, e := range before.GetRecipients() {
+			s.Note("%s", recipientText(e, true))
+		}
+		return asked, nil
 	}
 	attempt := asked.GetAttempt()
 	if before.GetAttempts() == attempt && before.GetStage() == "promoted" {
@@ -33,8 +44,7 @@ func Start(
 				"`hizo rotation status %s`", attempt, secret)}
 		}
 		return nil, &cli.RotationFailedError{Text: fmt.Sprintf("no new rotation began: rotation %d has made its value current, and the value before it is valid"+
-			" until %s. Run it again after that, or expire the old value now with `hizo rotation set` and "+
-			"`--grace 0s`, unless it was given out with an expiry", attempt, cli.FormatTime(before.GetRetiresUnix()))}
+			" until %s. Run it again after that, or revoke both values with --now", attempt, cli.FormatTime(before.GetRetiresUnix()))}
 	}
 	noteRecipients(s, before)
 	if before.GetAttempts() == attempt && before.GetStage() == "retiring" {

@@ -112,7 +112,7 @@ func startRotation(s *cli.Session, cl *client.Client, secret string) (string, er
 	if err != nil {
 		return "", err
 	}
-	asked, err := rotations.Start(s, cl, parsed, false, before)
+	asked, err := rotations.Start(s, cl, parsed, rotations.Options{}, before)
 	return fmt.Sprintf("started rotation %d; the old value is valid until that has finished: `hizo rotation status %s`",
 		asked.GetAttempt(), secret), err
 }

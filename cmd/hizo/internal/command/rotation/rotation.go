@@ -8,6 +8,8 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/alecthomas/kong"
+
 	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/cmd/hizo/internal/cli"
@@ -16,11 +18,11 @@ import (
 
 // Cmd is `hizo rotation`.
 type Cmd struct {
-	Set     setCmd     `cmd:"" help:"Set the rotation schedule and target server of a secret."`
+	Set     setCmd     `cmd:"" help:"Set the rotation schedule and target server of a secret. For an existing rotation, only the given flags change."`
 	List    listCmd    `cmd:"" help:"List the configured rotations."`
 	Status  statusCmd  `cmd:"" help:"Show the state of a rotation, and which consumers might still use the old value."`
 	Test    testCmd    `cmd:"" help:"Check whether the next rotation would work, without changing anything on the server."`
-	Run     runCmd     `cmd:"" help:"Rotate a secret now."`
+	Run     runCmd     `cmd:"" help:"Rotate a secret, regardless of its schedule."`
 	Pause   pauseCmd   `cmd:"" help:"Pause a schedule. A rotation in progress continues."`
 	Resume  resumeCmd  `cmd:"" help:"Resume a paused schedule. The next rotation is scheduled from the current time."`
 	History historyCmd `cmd:"" help:"List the finished and failed rotations of a secret, newest first."`
@@ -42,19 +44,23 @@ type setCmd struct {
 	Cron     string       `placeholder:"\"0 3 * * *\"" xor:"when" help:"Rotation schedule in crontab(5) format."`
 	TZ       string       `name:"tz" placeholder:"ZONE" help:"Time zone of --cron and --window, such as Europe/Berlin (default: UTC)."`
 	Window   string       `placeholder:"\"Mon-Fri 02:00-05:00\"" help:"Time window in which rotations can start. Separate multiple windows with semicolons."`
-	Target   string       `required:"" placeholder:"KIND" help:"Kind of server whose password changes with the secret: postgresql, mariadb, mysql, redis, ldap, s3, rabbitmq, http-key, webhook, command, or generated (no server)."`
-	Option   []string     `sep:"none" placeholder:"NAME=VALUE" help:"Target option, such as host=db.internal or admin=VAULT/PATH. Use NAME=@FILE to read a file. Can be repeated. Do not put secret values in options."`
+	Target   string       `placeholder:"KIND" help:"Kind of server whose password changes with the secret: postgresql, mariadb, mysql, redis, ldap, s3, rabbitmq, http-key, webhook, command, or generated (no server). Required for a new rotation. Changing it removes all options."`
+	Option   []string     `sep:"none" placeholder:"NAME=VALUE" help:"Target option, such as host=db.internal or admin=VAULT/PATH. Use NAME=@FILE to read a file, and NAME= to remove the option. Can be repeated. Do not put secret values in options."`
 	Field    string       `placeholder:"FIELD" help:"Short for --option field=FIELD."`
 	Grace    cli.Duration `default:"10m" help:"Minimum time that the old value stays valid. Does not apply to accounts that hold only one value."`
-	Wait     bool         `name:"wait-for-consumers" help:"Keep the old value until all consumers use the new one, or until the deadline."`
+	Wait     bool         `name:"wait-for-consumers" help:"Keep the old value until all consumers use the new one, or until the deadline. Turn it off with --wait-for-consumers=false."`
 	Deadline cli.Duration `placeholder:"24h" help:"Maximum time that the old value stays valid. Applies only with --wait-for-consumers."`
 	Revoke   bool         `name:"revoke-issued" help:"When the old value expires, also revoke the leases that were created with it, and the tokens of consumers that still use it."`
 }
 
-func (c *setCmd) Run(s *cli.Session, cl *client.Client) error {
-	if c.Every == 0 && c.Cron == "" {
-		return errors.New("the time of the rotations is missing: pass --every 24h, or --cron \"0 3 * * *\" with --tz")
-	}
+// settingOfFlag maps the flags of setCmd to entries of the request's update mask.
+var settingOfFlag = map[string]string{
+	"every": "every_seconds", "cron": "cron", "tz": "zone", "window": "window", "target": "target",
+	"grace": "grace_seconds", "wait-for-consumers": "wait_for_consumers", "deadline": "deadline_seconds",
+	"revoke-issued": "revoke_issued",
+}
+
+func (c *setCmd) Run(s *cli.Session, cl *client.Client, line *kong.Context) error {
 	options, err := s.ParseOptions(c.Option)
 	if err != nil {
 		return err
@@ -62,12 +68,24 @@ func (c *setCmd) Run(s *cli.Session, cl *client.Client) error {
 	if c.Field != "" {
 		options["field"] = c.Field
 	}
+	var mask []string
+	for _, given := range line.Path {
+		if given.Flag != nil && settingOfFlag[given.Flag.Name] != "" {
+			mask = append(mask, settingOfFlag[given.Flag.Name])
+		}
+	}
+	for _, option := range slices.Sorted(maps.Keys(options)) {
+		mask = append(mask, "options."+option)
+	}
+	if len(mask) == 0 {
+		return errors.New("no setting is given: a new rotation needs --target, and --every 24h or --cron \"0 3 * * *\"")
+	}
 	resp, err := cl.Rotations().Set(s.Ctx, &hizov1.SetRotationRequest{
 		Vault: c.Secret.Vault, Path: c.Secret.Path, Target: c.Target, Options: options, EverySeconds: c.Every.Seconds(),
 		Cron: c.Cron,
 		Zone: c.TZ, Window: c.Window, GraceSeconds: c.Grace.Seconds(), WaitForConsumers: c.Wait,
 		DeadlineSeconds: c.Deadline.Seconds(),
-		RevokeIssued:    c.Revoke,
+		RevokeIssued:    c.Revoke, UpdateMask: mask,
 	})
 	if err := showRotation(s, resp, err); err != nil {
 		return err

@@ -17,15 +17,17 @@ type runCmd struct {
 	rotationOf
 	Wait        bool          `help:"Wait until the new value is current."`
 	Finished    bool          `help:"Also wait until the old value has expired."`
+	Now         bool          `help:"Revoke the old value without a grace period, as after a leak. Running jobs that use it lose access. Implies --finished."`
 	Reset       bool          `help:"Set a new value even if logging in with the current one fails. The audit log records the reset."`
 	WaitTimeout time.Duration `default:"10m" help:"Maximum time to wait. The rotation continues after a timeout."`
 }
 
 func (c *runCmd) Run(s *cli.Session, cl *client.Client) error {
-	if !c.Wait && !c.Finished {
+	how := rotations.Options{Reset: c.Reset, Now: c.Now}
+	if c.Finished = c.Finished || c.Now; !c.Wait && !c.Finished {
 		// Ignore the error here, because rotations.Start below reports it.
 		before, _ := cl.Rotations().Get(s.Ctx, &hizov1.GetRotationRequest{Vault: c.Secret.Vault, Path: c.Secret.Path})
-		asked, err := rotations.Start(s, cl, c.Secret, c.Reset, before)
+		asked, err := rotations.Start(s, cl, c.Secret, how, before)
 		return s.ShowResult(asked, err, cli.Table{Rows: [][]string{
 			{"rotation", fmt.Sprint(asked.GetAttempt())}, {"status", "hizo rotation status " + c.Secret.String()},
 		}})
@@ -40,7 +42,7 @@ func (c *runCmd) Run(s *cli.Session, cl *client.Client) error {
 	if err != nil && !client.IsReason(err, hizov1.ReasonPermissionDenied) {
 		return err
 	}
-	asked, failed := rotations.Start(s, cl, c.Secret, c.Reset, before.GetRotation())
+	asked, failed := rotations.Start(s, cl, c.Secret, how, before.GetRotation())
 	if failed != nil {
 		return failed
 	}
@@ -60,6 +62,11 @@ func (c *runCmd) Run(s *cli.Session, cl *client.Client) error {
 			attempt, c.Secret)
 	default:
 		err = fmt.Errorf("rotation %d of %s is still in progress after %v and continues: `hizo rotation status %s` shows its state", attempt, c.Secret, c.WaitTimeout, c.Secret)
+	}
+	if c.Now && err == nil {
+		s.Note("rotation %d: the old value is revoked; sessions that are already open can continue", attempt)
+	} else if c.Now {
+		s.Note("warning: the old value may still be valid")
 	}
 	return showRotation(s, r, err)
 }
