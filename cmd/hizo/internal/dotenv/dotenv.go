@@ -43,6 +43,8 @@ type Variable struct {
 	Literal string
 	// Err is set if the value requires a variable that is missing, as in ${NAME:?}.
 	Err error
+	// Start and End are the byte offsets of the value in the file, including its quotes.
+	Start, End int
 }
 
 // File is a parsed environment file.
@@ -108,6 +110,8 @@ func Parse(text string, env map[string]string, resolve func(Variable) (string, e
 		p.file.Warnings = []string{string(warnWindows)}
 	}
 	p.text = strings.ReplaceAll(strings.TrimPrefix(text, "\ufeff"), "\r\n", "\n")
+	p.size = len(p.text)
+	offsets := offsetMapper{text: text, at: len(text) - len(strings.TrimPrefix(text, "\ufeff"))}
 	for p.text != "" {
 		p.v = Variable{Line: p.line}
 		if reason := p.statement(); reason != "" {
@@ -116,6 +120,8 @@ func Parse(text string, env map[string]string, resolve func(Variable) (string, e
 		if p.v.Name == "" {
 			continue
 		}
+		p.v.Start = offsets.original(p.v.Start)
+		p.v.End = offsets.original(p.v.End)
 		if _, twice := p.set[p.v.Name]; twice {
 			p.warn(warnTwice)
 		}
@@ -132,6 +138,24 @@ func Parse(text string, env map[string]string, resolve func(Variable) (string, e
 		p.file.Warnings = append(p.file.Warnings, strings.Join(p.places[w], ", ")+": "+string(w))
 	}
 	return p.file, nil
+}
+
+// offsetMapper converts offsets in the parser's input, which has no byte order mark and no CRLF, to
+// offsets in the original text.
+type offsetMapper struct {
+	text       string
+	at, parsed int // the same position in text and in the parser's input
+}
+
+// original converts an offset, which must not be less than that of the previous call.
+func (m *offsetMapper) original(offset int) int {
+	for ; m.parsed < offset; m.parsed++ {
+		if strings.HasPrefix(m.text[m.at:], "\r\n") {
+			m.at++
+		}
+		m.at++
+	}
+	return m.at
 }
 
 // A warning is a message about a line that other programs parse differently. It says how they
@@ -161,6 +185,7 @@ const (
 
 type parser struct {
 	text     string // remaining input
+	size     int    // length of the whole input
 	line     int
 	env, set map[string]string // variables of the environment, and of the lines so far
 	file     File
@@ -188,6 +213,9 @@ func (p *parser) warn(w warning) {
 	}
 	p.places[w] = append(places, place)
 }
+
+// offset returns the number of bytes that were consumed.
+func (p *parser) offset() int { return p.size - len(p.text) }
 
 // take removes and returns the next n bytes.
 func (p *parser) take(n int) string {
@@ -262,6 +290,7 @@ func (p *parser) statement() string {
 		p.warn(warnSpace)
 	}
 	p.value, p.literal = nil, nil
+	p.v.Start, p.v.End = p.offset(), p.offset()
 	var reason string
 	switch {
 	case after != "" && endsLine(p.text):
@@ -313,6 +342,7 @@ func (p *parser) unquoted(exported bool) string {
 		p.warn(warnSpace)
 	}
 	line = strings.TrimRightFunc(line, unicode.IsSpace)
+	p.v.End = p.v.Start + len(line)
 	if strings.ContainsFunc(line, func(r rune) bool { return unicode.IsSpace(r) || unicode.IsControl(r) }) ||
 		strings.ContainsAny(line, "\\'\"`;&|<>()") || strings.Contains(":"+line, ":~") ||
 		exported && strings.Contains(line, "{") && (strings.Contains(line, ",") || strings.Contains(line, "..")) {
@@ -352,6 +382,7 @@ func (p *parser) quoted() (reason string) {
 	default:
 		return "a quote is not closed"
 	}
+	p.v.End = p.offset()
 	if p.space() == "" && strings.HasPrefix(p.text, "#") {
 		p.warn(warnSpace)
 	}

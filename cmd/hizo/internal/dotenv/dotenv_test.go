@@ -46,6 +46,9 @@ func TestParse(t *testing.T) {
 	for i := range want {
 		want[i].Literal = want[i].Value
 	}
+	for i := range got.Variables { // the script rewrite.txt of cmd/hizo checks the offsets
+		got.Variables[i].Start, got.Variables[i].End = 0, 0
+	}
 	if !slices.Equal(got.Variables, want) {
 		t.Errorf("got\n%+v\nwant\n%+v", got, want)
 	}

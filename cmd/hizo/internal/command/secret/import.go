@@ -35,6 +35,7 @@ type importCmd struct {
 	NoPipeline bool             `xor:"pipeline" help:"Store the values without adding them to a pipeline."`
 	SplitURLs  bool             `name:"split-urls" help:"Store the user and password of each URL in a secret that can rotate. The pipeline gets the whole URL."`
 	Replace    bool             `help:"Remove fields that are not in the file. An import from a Vault server also overwrites newer values."`
+	Rewrite    bool             `help:"After storing the values, replace them in the .env file by references."`
 	DryRun     bool             `help:"Only show what would happen."`
 }
 
@@ -52,7 +53,7 @@ type importPlan struct {
 	steps  []importStep
 	vaults map[string]bool        // vaults that exist or will be created
 	caller *hizov1.WhoAmIResponse // set by isEngineer
-	split  []secretfile.Secret    // credentials of the split URLs, to be wiped
+	urls   map[string]splitURL    // the split URLs, by field
 }
 
 // isEngineer reports whether the caller has the SecurityEngineer role in a vault. Other callers,
@@ -71,25 +72,37 @@ func (c *importCmd) Run(s *cli.Session, cl *client.Client) error {
 	if c.SplitURLs && (c.From == "vault" || c.NoPipeline) {
 		return errSplitNeedsPipeline
 	}
+	if c.Rewrite && (c.From == "vault" || c.File != "" && !isRegular(c.File)) {
+		return errRewriteNeedsDotenv
+	}
 	if c.From == "vault" {
 		return c.fromVault(s, cl)
 	}
 	if c.File == "" {
 		return errors.New("name a secret and a file, as in `hizo secret import ml/app .env`, or pass --from vault")
 	}
-	file, err := c.read(s)
+	text, err := c.read(s)
 	if err != nil {
 		return err
 	}
+	defer clear(text)
+	file, err := c.parse(s, text)
+	if err != nil {
+		return err
+	}
+	if c.Rewrite && file.Format != "env" {
+		return errRewriteNeedsDotenv
+	}
+	traces := tracesOf(file, text)
 	_, single := file.Secrets[""]
 	if !single && c.Pipeline.Name != "" {
 		return errors.New(
 			"the file has several secrets: leave --pipeline out, and grant them with `hizo pipeline env set`")
 	}
-	plan := &importPlan{s: s, cl: cl, vaults: map[string]bool{}}
+	plan := &importPlan{s: s, cl: cl, vaults: map[string]bool{}, urls: map[string]splitURL{}}
 	defer func() {
-		for _, content := range plan.split {
-			wipeFields(content.Fields)
+		for _, u := range plan.urls {
+			wipeFields(u.content.Fields)
 		}
 	}()
 	planned := map[string]bool{}
@@ -108,8 +121,17 @@ func (c *importCmd) Run(s *cli.Session, cl *client.Client) error {
 		if err := c.planSecret(plan, secret, content, path == "" && !c.NoPipeline); err != nil {
 			return err
 		}
+		if c.Rewrite { // a .env file is one secret
+			if err := c.planRewrite(plan, secret, content, text); err != nil {
+				return fmt.Errorf("%s can't be rewritten, and nothing was stored: %w", c.File, err)
+			}
+		}
 	}
-	return plan.run(c.DryRun)
+	if err := plan.run(c.DryRun); err != nil || c.DryRun || !isRegular(c.File) {
+		return err
+	}
+	c.notePlaintext(s, file.Format, traces)
+	return nil
 }
 
 // planSecret adds the steps that store one secret and, if grant is true, add it to the pipeline.
@@ -154,22 +176,21 @@ func (c *importCmd) planSecret(plan *importPlan, secret cli.SecretName, content 
 	return plan.planVariables(c.Pipeline, named, secret, content, composed, before)
 }
 
-func (c *importCmd) read(s *cli.Session) (*secretfile.File, error) {
-	read := s.ReadStdin
-	if c.File != "-" {
-		read = func() ([]byte, error) { return cli.ReadFile(c.File, maxImport) }
+func (c *importCmd) read(s *cli.Session) ([]byte, error) {
+	if c.File == "-" {
+		return s.ReadStdin()
 	}
-	text, err := read()
-	if err != nil {
-		return nil, err
-	}
-	defer clear(text)
-	file, err := secretfile.Source{
-		Format: c.From, Path: c.File, Destination: c.Where,
-		// Remove Hizo's credentials from the environment that ${NAME} expands. Otherwise an
-		// imported file could copy the user's credentials into a secret that others can read.
-		Env: dotenv.Environ(values.WithoutCredentials(os.Environ(), false)),
-	}.Parse(text)
+	return cli.ReadFile(c.File, maxImport)
+}
+
+// importEnv returns the environment that ${NAME} expands. It lacks Hizo's credentials. Otherwise an
+// imported file could copy the user's credentials into a secret that others can read.
+func importEnv() map[string]string {
+	return dotenv.Environ(values.WithoutCredentials(os.Environ(), false))
+}
+
+func (c *importCmd) parse(s *cli.Session, text []byte) (*secretfile.File, error) {
+	file, err := secretfile.Source{Format: c.From, Path: c.File, Destination: c.Where, Env: importEnv()}.Parse(text)
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", c.File, err)
 	}

@@ -85,7 +85,7 @@ func (c *importCmd) planURLs(p *importPlan, secret cli.SecretName, content secre
 		if _, err := p.planStore(u.secret, u.content, false); err != nil {
 			return nil, err
 		}
-		p.split = append(p.split, u.content)
+		p.urls[field] = u
 		used, composed[field] = append(used, u.secret), u.text
 		clear(content.Fields[field])
 		delete(content.Fields, field)
