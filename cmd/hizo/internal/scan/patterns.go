@@ -51,6 +51,7 @@ type pattern struct {
 	value    int
 	encoding string
 	partial  bool
+	valueLen int // length of the whole value
 	anchor   int // offset of the 8 bytes under which the matcher files the pattern
 }
 
@@ -80,6 +81,9 @@ type speller struct {
 func patternsOf(value int, v []byte) []pattern {
 	s := speller{value: value, seen: map[string]bool{}}
 	s.derive(v, false, 0)
+	for i := range s.patterns {
+		s.patterns[i].valueLen = len(v)
+	}
 	return s.patterns
 }
 

@@ -5,8 +5,37 @@ package scan
 
 import (
 	"context"
+	"errors"
 	"io"
+	"slices"
 	"strings"
+)
+
+// Limits for one file.
+const (
+	// The decoded bytes of all layers are limited to baseBudget plus maxRatio times the file's size.
+	baseBudget = 256 << 20
+	maxRatio   = 200
+	// attemptCost is charged for each attempt to decode, so that attempts without output end too.
+	attemptCost = 2 << 10
+	maxDepth    = 8
+	maxWindow   = 64 << 20  // of a zstd frame
+	maxHeld     = 256 << 20 // for Parquet files and pages that cannot be streamed
+	// maxReports limits the whole matches of each value, its partial matches, and the Unread entries.
+	maxReports = 100
+)
+
+// reasonError is the Reason of an Unread. Errors of decoders are never shown, because they may quote
+// their input.
+type reasonError string
+
+func (e reasonError) Error() string { return string(e) }
+
+const (
+	errUnsupported reasonError = "not supported"
+	errEncrypted   reasonError = "encrypted"
+	errDamaged     reasonError = "damaged"
+	errLimit       reasonError = "limit reached"
 )
 
 // Value is a value to search for. Name is the name of its field or variable.
@@ -39,12 +68,18 @@ type Unread struct {
 
 // Scanner searches for a fixed set of values. It is safe for concurrent use.
 type Scanner struct {
-	matcher matcher
+	matcher    matcher
+	magics     []magic
+	pairs      [1 << 16]byte // 1 for the first two bytes of each magic, in little-endian order
+	baseBudget int64
 }
 
 // New prepares a search. skipped maps the index of each value that is not searched to the reason.
 func New(values []Value) (s *Scanner, skipped map[int]string) {
-	s, skipped = &Scanner{}, map[int]string{}
+	s, skipped = &Scanner{magics: magics(), baseBudget: baseBudget}, map[int]string{}
+	for _, m := range s.magics {
+		s.pairs[int(m.prefix[0])|int(m.prefix[1])<<8] = 1
+	}
 	s.matcher.byAnchor = map[uint64][]*pattern{}
 	for i, v := range values {
 		if reason := skipReason(v); reason != "" {
@@ -78,21 +113,67 @@ func (s *Scanner) Redact(text string) string {
 	return out.String()
 }
 
-// Scan searches one file. progress may be nil; it gets the number of bytes read since its last call.
+// Scan searches one file and everything that can be decoded from it. progress may be nil; it gets
+// the number of bytes of the file that were read since its last call. An error means that the file
+// could not be read or that ctx is done; damaged content is part of the result.
 func (s *Scanner) Scan(ctx context.Context, r io.ReaderAt, size int64, progress func(int64)) (Result, error) {
-	b, err := io.ReadAll(io.NewSectionReader(r, 0, size))
-	if err != nil {
+	j := &job{Scanner: s, ctx: ctx, progress: progress, budget: s.baseBudget + maxRatio*size, counts: map[kind]int{}}
+	file := io.NewSectionReader(r, 0, size)
+	l := j.newLayer(nil, file, file)
+	if err := l.search(); err != nil {
 		return Result{}, err
 	}
-	if progress != nil {
-		progress(size)
+	if err := ctx.Err(); err != nil {
+		return Result{}, err
 	}
-	var result Result
-	s.matcher.find(b, 0, func(p *pattern, start int) {
-		if !p.partial {
-			line := 1 + strings.Count(string(b[:start]), "\n")
-			result.Matches = append(result.Matches, Match{Value: p.value, Offset: int64(start), Line: line, Encoding: p.encoding})
-		}
-	})
-	return result, ctx.Err()
+	if l.offset() < size {
+		return Result{}, io.ErrUnexpectedEOF
+	}
+	return j.result, nil
+}
+
+// kind separates whole and partial matches of a value.
+type kind struct {
+	value   int
+	partial bool
+}
+
+// job is the state of one call of Scan.
+type job struct {
+	*Scanner
+	ctx      context.Context //nolint:containedctx // It lives as long as the call.
+	progress func(int64)
+	budget   int64 // bytes that may still be decoded
+	held     int64 // bytes that hold has reserved
+	counts   map[kind]int
+	result   Result
+}
+
+// spend charges the budget, and returns an error if decoding must stop.
+func (j *job) spend(n int64) error {
+	if j.budget -= n; j.budget < 0 {
+		return errLimit
+	}
+	return j.ctx.Err()
+}
+
+// hold reserves n bytes of memory. The caller subtracts them from j.held when it is done.
+func (j *job) hold(n int64) error {
+	if n > maxHeld-j.held {
+		return errLimit
+	}
+	j.held += n
+	return nil
+}
+
+// unread records that data could not be decoded because of err.
+func (j *job) unread(inside []string, format string, err error) {
+	reason := errDamaged
+	errors.As(err, &reason)
+	u := Unread{Inside: inside, Format: format, Reason: string(reason)}
+	if len(j.result.Unread) < maxReports && !slices.ContainsFunc(j.result.Unread, func(o Unread) bool {
+		return o.Format == u.Format && o.Reason == u.Reason && slices.Equal(o.Inside, u.Inside)
+	}) {
+		j.result.Unread = append(j.result.Unread, u)
+	}
 }
