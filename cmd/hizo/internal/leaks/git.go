@@ -199,10 +199,25 @@ func eachObject(f func(r *bufio.Reader, id, kind string, size int64) error) func
 	}
 }
 
+const maxLFSPointer = 1024
+
+var errLFS = errors.New("a Git LFS pointer without its content: run `git lfs pull`, or `git lfs fetch --all` for the history")
+
+// lfsObject returns the SHA-256 that a Git LFS pointer names, or "" for any other file.
+func lfsObject(file []byte) string {
+	if len(file) > maxLFSPointer || !bytes.HasPrefix(file, []byte("version https://git-lfs.github.com/spec/v1")) {
+		return ""
+	}
+	_, id, _ := strings.Cut(string(file), "\noid sha256:")
+	if len(id) < 64 || strings.Trim(id[:64], "0123456789abcdef") != "" {
+		return ""
+	}
+	return id[:64]
+}
+
 // blob searches a git object, or the file in Git LFS that it points to.
 func (x *Search) blob(repo *Repository, at Place, b []byte) {
-	if m := lfsPointer.FindSubmatch(b[:min(len(b), maxLFSPointer)]); m != nil && len(b) <= maxLFSPointer {
-		id := string(m[1])
+	if id := lfsObject(b); id != "" {
 		stored := filepath.Join(repo.gitDir, "lfs", "objects", id[:2], id[2:4], id)
 		if info, err := os.Lstat(stored); err == nil && info.Mode().IsRegular() {
 			x.progress.total.Add(info.Size())

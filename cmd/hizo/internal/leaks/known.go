@@ -8,10 +8,13 @@ package leaks
 import (
 	"cmp"
 	"fmt"
+	"regexp"
 	"slices"
+	"sync"
 
 	"github.com/hizo/hizo/api/name"
 	"github.com/hizo/hizo/cmd/hizo/internal/cli"
+	"github.com/hizo/hizo/cmd/hizo/internal/mask"
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
 )
 
@@ -112,6 +115,19 @@ func (k *Known) Miss(s Source, err error) {
 
 // Empty reports whether there is no value.
 func (k *Known) Empty() bool { return len(k.sources) == 0 }
+
+// setting matches NAME=VALUE if the value is a lowercase word, a local or numeric address or a media
+// type, or if it is the name of a model. Values that Hizo generates have at least 16 characters.
+var setting = sync.OnceValue(func() *regexp.Regexp {
+	return regexp.MustCompile(`^[^=]*=([a-z]{8,15}|(localhost|\d+(\.\d+){3})(:\d+)?|(application|text)/[a-z.+-]+)$|` +
+		`^[^=]*(?i:model|embedding|dataset)[^=]*=\w{1,15}([./:-]\w{1,15})+$`)
+})
+
+// isSetting reports whether a value, such as STAGE=production from an imported .env file, would match
+// by chance. It is false if the name suggests a credential.
+func isSetting(name, value string) bool {
+	return setting().MatchString(name+"="+value) && mask.Credentials(name, value) == nil
+}
 
 func compareSources(a, b Source) int {
 	return cmp.Or(cmp.Compare(a.Secret, b.Secret), cmp.Compare(a.Field, b.Field), cmp.Compare(a.Version, b.Version),

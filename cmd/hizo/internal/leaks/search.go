@@ -9,7 +9,6 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"regexp"
 	"runtime"
 	"slices"
 	"strings"
@@ -58,15 +57,18 @@ func NewSearch(s *cli.Session, known *Known, ignore Ignore) *Search {
 	var all []scan.Value
 	for _, key := range known.sortedKeys() {
 		source := known.sources[key]
-		if ignore.hasField(source) {
-			x.report.Skipped = append(x.report.Skipped, Skipped{source, "in " + ignoreFile})
-			continue
-		}
 		name := cmp.Or(source.Field, source.Variable)
 		if mask.Credentials(source.Variable, key.value) != nil { // as in DB_PASSWORD=hizo://ml/passwords#db
 			name = source.Variable
 		}
-		x.sources, all = append(x.sources, source), append(all, scan.Value{Name: name, Bytes: []byte(key.value)})
+		switch {
+		case ignore.hasField(source):
+			x.report.Skipped = append(x.report.Skipped, Skipped{source, "in " + ignoreFile})
+		case isSetting(name, key.value):
+			x.report.Skipped = append(x.report.Skipped, Skipped{source, "a word, an address or a model's name"})
+		default:
+			x.sources, all = append(x.sources, source), append(all, scan.Value{Name: name, Bytes: []byte(key.value)})
+		}
 	}
 	var skipped map[int]string
 	x.scanner, skipped = scan.New(all)
@@ -173,13 +175,6 @@ func (x *Search) searchName(at Place, name string) {
 	}
 	x.record(at, scan.Result{Matches: result.Matches})
 }
-
-// lfsPointer matches the file that stands for a file in Git LFS, and captures its SHA-256.
-var lfsPointer = regexp.MustCompile(`^version https://git-lfs\.github\.com/spec/v1\r?\n(?:.*\n)*?oid sha256:([0-9a-f]{64})`)
-
-const maxLFSPointer = 1024
-
-var errLFS = errors.New("Git LFS pointer: the content is not here; run `git lfs pull`, or `git lfs fetch --all` for the history")
 
 // Paths searches files and directories, and standard input for "-". A path that is named is opened
 // whatever it is. Below a directory, only regular files are opened.
@@ -291,7 +286,7 @@ func (x *Search) stdin() {
 		x.fail(at, err)
 	case s.Interactive():
 		x.progress.out = nil // it would overwrite the prompt
-		b, err := s.Ask("Text to look up: ")
+		b, err := s.Ask("Text to look up")
 		x.content(at, b, err)
 	case info.Mode().IsRegular() && info.Size() > maxStream:
 		x.progress.total.Add(info.Size())
@@ -316,7 +311,7 @@ func (x *Search) stream(at Place, read func() ([]byte, error)) {
 // content searches b, even if an error cut it short, and clears it.
 func (x *Search) content(at Place, b []byte, err error) {
 	defer clear(b)
-	if err == nil && len(b) <= maxLFSPointer && lfsPointer.Match(b) {
+	if err == nil && lfsObject(b) != "" {
 		err = errLFS
 	}
 	if err != nil {
