@@ -3,6 +3,7 @@ package scan
 import (
 	"cmp"
 	"errors"
+	"fmt"
 	"strings"
 
 	"github.com/hizo/hizo/api/client"
@@ -120,14 +121,11 @@ func addVault(s *cli.Session, known *leaks.Known, where cli.VaultPrefix) error {
 
 func addVersions(s *cli.Session, cl *client.Client, known *leaks.Known, vault, path string) error {
 	versions, err := cl.Secrets().Versions(s.Ctx, &hizov1.VersionsRequest{Vault: vault, Path: path})
+	deleted := 0
 	for _, v := range versions.GetItems() {
 		source := leaks.Source{Secret: vault + "/" + path, Version: v.GetVersion(), State: v.GetStage()}
-		switch {
-		case v.GetStage() == "destroyed":
-			known.Skip(source, "destroyed")
-			continue
-		case v.GetDeletedUnix() != 0:
-			known.Skip(source, "deleted: `hizo secret undelete` restores it")
+		if v.GetStage() == "destroyed" || v.GetDeletedUnix() != 0 {
+			deleted++
 			continue
 		}
 		got, err := cl.Secrets().Reveal(s.Ctx, &hizov1.RevealRequest{
@@ -144,6 +142,10 @@ func addVersions(s *cli.Session, cl *client.Client, known *leaks.Known, vault, p
 			known.Add(source, value)
 			clear(value)
 		}
+	}
+	if deleted > 0 {
+		known.Skip(leaks.Source{Secret: vault + "/" + path},
+			fmt.Sprintf("deleted versions (%d), such as those that a rotation has revoked", deleted))
 	}
 	return err
 }
