@@ -91,5 +91,8 @@ bench-audit: ## Search, archive, prune, verify and restore 10,000,000 audit reco
 bench-web: build ## Measure the web UI with 20,000 secrets and 500 open pages, and fail outside the limits of docs/operate/web-ui.md
 	HIZO_BIN=$(abspath bin) $(GO) -C tools/browser test -vet=off -run '^$$' -bench . -benchtime 1x
 
+bench-scan: ## Scan 2 GB of weights for 500 values, and fail below 90 MB/s or the speed of grep, or above 150 MB; ARGS='-mb 200'
+	$(GO) test -vet=off ./cmd/hizo/internal/scan -run '^$$' -bench Weights -benchtime 3x -timeout 30m -mb 2000 $(ARGS)
+
 bench-micro: ## Run the Go benchmarks (memory per reveal, state-machine cost per record)
 	$(GO) test -run '^$$' -bench . -benchmem $(PKG)

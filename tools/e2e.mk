@@ -136,6 +136,13 @@ e2e-dotenv: ## Compare .env files with python-dotenv, Docker Compose and bash, a
 	@tools/install-deps.sh --require python3 python3-pip npm git git-crypt gnupg openssl
 	GO='$(GO)' tools/dotenv.sh $(ARGS)
 
+SCAN := ./cmd/hizo/internal/scan
+e2e-scan-formats: $(TOOLS)/scan-formats/installed.txt ## Scan large files written by pyarrow, polars, DuckDB, h5py, zarr and others; ARGS=-update rewrites the small ones
+	rm -rf build/scan-formats
+	$(TOOLS)/scan-formats/bin/python $(SCAN)/testdata/generate.py build/scan-formats
+	$(if $(filter -update,$(ARGS)),rm -r $(SCAN)/testdata/formats && $(TOOLS)/scan-formats/bin/python $(SCAN)/testdata/generate.py --small $(SCAN)/testdata/formats)
+	$(GO) test -vet=off $(SCAN) -run 'RealLibraries|TruncatedFiles' -count=1 -formats $(abspath build/scan-formats) $(filter-out -update,$(ARGS))
+
 e2e-python: build $(TOOLS)/versitygw ## Lint and test the Python package with the newest libraries
 	api/python/test.sh -e lint,newest
 

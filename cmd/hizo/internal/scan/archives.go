@@ -41,7 +41,7 @@ func readTar(l *layer) error {
 				random = nil
 			}
 		}
-		if err := l.searchInner(l.inner(h.Name, r, random), l.offset()); err != nil {
+		if err := l.searchMember(l.inner(h.Name, r, random)); err != nil {
 			return err
 		}
 	}
@@ -115,7 +115,7 @@ func readZipMember(l *layer) error {
 	case flags&1 != 0:
 		err = errEncrypted
 	case method == 0:
-		err = l.searchInner(l.inner(name, data, random), start)
+		err = l.searchMember(l.inner(name, data, random))
 	case method == 8:
 		err = search(flate.NewReader(data))
 	case method == 12:

@@ -76,21 +76,23 @@ func BenchmarkWeights(b *testing.B) {
 			info, err := f.Stat()
 			check(b, err)
 
-			start := cpuTime(b)
+			// The first round also pays for the page cache, so the best round counts.
+			var speed, grepSpeed float64
 			for b.Loop() {
+				start := cpuTime(b)
 				result, err := scanner(b, values...).Scan(b.Context(), f, info.Size(), nil)
 				if err != nil || len(result.Matches) != 1 || len(result.Unread) > 0 {
 					b.Fatalf("got %+v, %v", result, err)
 				}
-			}
-			speed := float64(*weightsMB*b.N) / (cpuTime(b) - start).Seconds()
+				speed = max(speed, float64(*weightsMB)/(cpuTime(b)-start).Seconds())
 
-			grep := exec.CommandContext(b.Context(), "grep", "-c", "-a", "-F", "-f", "-", path)
-			grep.Env, grep.Stdin = []string{"LC_ALL=C"}, strings.NewReader(strings.Join(values, "\n"))
-			if out, err := grep.Output(); err != nil || string(out) != "1\n" {
-				b.Fatalf("grep: %q, %v", out, err)
+				grep := exec.CommandContext(b.Context(), "grep", "-c", "-a", "-F", "-f", "-", path)
+				grep.Env, grep.Stdin = []string{"LC_ALL=C"}, strings.NewReader(strings.Join(values, "\n"))
+				if out, err := grep.Output(); err != nil || string(out) != "1\n" {
+					b.Fatalf("grep: %q, %v", out, err)
+				}
+				grepSpeed = max(grepSpeed, float64(*weightsMB)/(grep.ProcessState.UserTime()+grep.ProcessState.SystemTime()).Seconds())
 			}
-			grepSpeed := float64(*weightsMB) / (grep.ProcessState.UserTime() + grep.ProcessState.SystemTime()).Seconds()
 
 			// getrusage would include the peak of the parent process, the go command.
 			status, err := os.ReadFile("/proc/self/status")

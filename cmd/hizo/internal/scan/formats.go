@@ -48,7 +48,7 @@ func hasCRC(b []byte, at, start, end int) bool {
 
 // decode searches the inner layers of l, and reports the formats that it cannot decode.
 func (l *layer) decode() {
-	head := l.peek(chunkSize)
+	head := l.peek(maxPeek)
 	if format := unsupportedByHead(head); format != "" {
 		l.unread(l.inside, format, errUnsupported)
 	}
@@ -80,7 +80,7 @@ func (l *layer) decodeStreams() {
 		if len(b) < 2 {
 			return
 		}
-		i := indexPair(&l.pairs, b)
+		i := l.pairs.index(b)
 		if l.pos += i; i == len(b)-1 {
 			continue
 		}
@@ -115,20 +115,43 @@ func (l *layer) decodeStreams() {
 	}
 }
 
-// indexPair returns the index of the first pair of bytes that is in the set, or len(b)-1.
-func indexPair(set *[1 << 16]byte, b []byte) int {
-	i := 0
-	for ; i+8 <= len(b); i += 7 {
-		x := binary.LittleEndian.Uint64(b[i : i+8])
-		if set[x&0xffff]|set[x>>8&0xffff]|set[x>>16&0xffff]|set[x>>24&0xffff]|
-			set[x>>32&0xffff]|set[x>>40&0xffff]|set[x>>48] != 0 {
-			break
+// pairSet has flags for each pair of bytes, in little-endian order.
+type pairSet [1 << 16]byte
+
+const (
+	startsMagic = 1 << iota
+	nearMagic   // A magic may start at the pair's second byte, or one byte before the pair.
+)
+
+func (s *pairSet) add(prefix string) {
+	s[int(prefix[0])|int(prefix[1])<<8] |= startsMagic
+	if len(prefix) > 2 {
+		s[int(prefix[1])|int(prefix[2])<<8] |= nearMagic
+		return
+	}
+	for before := range 256 {
+		s[before|int(prefix[0])<<8] |= nearMagic
+	}
+}
+
+// index returns the index of the first pair in b that starts a magic, or len(b)-1.
+func (s *pairSet) index(b []byte) int {
+	for i := 0; ; {
+		// The pairs at the even offsets rule out the odd ones too.
+		from := i
+		for ; i+8 <= len(b); i += 8 {
+			x := binary.LittleEndian.Uint64(b[i : i+8 : i+8])
+			if s[x&0xffff]|s[x>>16&0xffff]|s[x>>32&0xffff]|s[x>>48] != 0 {
+				break
+			}
+		}
+		end := i + 8
+		for i = max(i-1, from); i < end; i++ {
+			if i+1 == len(b) || s[binary.LittleEndian.Uint16(b[i:])]&startsMagic != 0 {
+				return i
+			}
 		}
 	}
-	for i+1 < len(b) && set[binary.LittleEndian.Uint16(b[i:])] == 0 {
-		i++
-	}
-	return i
 }
 
 var zarrCodec = lazyRegexp(`"(?:id|name)":\s*"(?:numcodecs\.)?(blosc2?|lz4|lzma|shuffle)"`)
@@ -166,7 +189,7 @@ func unsupportedByHead(b []byte) string {
 	case hasPrefix(b, "Obj\x01"):
 		// The schema comes first, and may be longer than b.
 		_, codec, ok := bytes.Cut(b, []byte("\x14avro.codec"))
-		if ok && !hasPrefix(codec, "\x08null") || !ok && len(b) >= chunkSize {
+		if ok && !hasPrefix(codec, "\x08null") || !ok && len(b) >= maxPeek {
 			return "compressed Avro"
 		}
 	case hasPrefix(b, "{") && bytes.Contains(b, []byte(`"zarr_format":`)):

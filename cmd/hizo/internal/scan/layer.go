@@ -10,7 +10,8 @@ import (
 )
 
 const (
-	chunkSize = 256 << 10 // the size of a read, and the limit of peek
+	chunkSize = 64 << 10 // the size of a read, which stays in the processor's cache for all passes
+	maxPeek   = 256 << 10
 	// history is how far a layer can go back after a false start. It exceeds a stored deflate block.
 	history    = 128 << 10
 	bufferSize = 1 << 20
@@ -32,6 +33,7 @@ type layer struct {
 	base int64 // the offset of buf[0]
 	pos  int   // the next byte of buf to read
 
+	delegated    bool // An inner layer searches the bytes that enter the buffer.
 	binary, hdf5 bool
 	lines        int // newlines before the unsearched bytes
 	hits         []hit
@@ -78,7 +80,7 @@ func (l *layer) search() error {
 	if len(l.inside) > maxDepth {
 		return errLimit
 	}
-	buf := buffers.Get().(*[]byte) //nolint:errcheck,forcetypeassert // The pool has no other type.
+	buf := buffers.Get().(*[]byte)
 	defer buffers.Put(buf)
 	*buf = slices.Grow((*buf)[:0], bufferSize+l.matcher.longest)
 	l.buf = *buf
@@ -99,6 +101,17 @@ func (l *layer) searchInner(inner *layer, start int64) error {
 	}
 	err := inner.search()
 	l.cover(start, l.offset(), inner.found)
+	return err
+}
+
+// searchMember is searchInner for an archive member that is stored as it is. Its bytes are searched
+// only once, by the inner layer.
+func (l *layer) searchMember(inner *layer) error {
+	searched := l.base + int64(len(l.buf))
+	l.delegated, l.binary = true, true
+	err := l.searchInner(inner, l.offset())
+	l.delegated = false
+	l.searchChunk(int(max(searched, l.offset()) - l.base))
 	return err
 }
 
@@ -138,12 +151,17 @@ func (l *layer) fill() bool {
 	} else if l.progress != nil {
 		l.progress(n)
 	}
-	l.searchChunk(seen)
+	if !l.delegated {
+		l.searchChunk(seen)
+	}
 	return len(l.buf) > seen
 }
 
 // searchChunk searches the bytes that follow l.buf[:seen].
 func (l *layer) searchChunk(seen int) {
+	if seen == len(l.buf) {
+		return
+	}
 	if l.base == 0 && seen == 0 {
 		l.binary = l.binary || bytes.IndexByte(l.buf, 0) >= 0
 		l.hdf5 = isHDF5(l.buf)
@@ -175,7 +193,7 @@ func (l *layer) searchChunk(seen int) {
 	lineAt(len(l.buf))
 }
 
-// peek returns the buffered bytes: at least n <= chunkSize of them, unless the source ends first.
+// peek returns the buffered bytes: at least n <= maxPeek of them, unless the source ends first.
 func (l *layer) peek(n int) []byte {
 	for len(l.buf)-l.pos < n {
 		if !l.fill() {

@@ -137,8 +137,8 @@ func (c columnChunk) search(l *layer, file *io.SectionReader) {
 // searchPage passes the next page to search. With an error, it returns the name of the format.
 func (c columnChunk) searchPage(l *layer, t *thriftReader, search func(io.Reader) error) (string, error) {
 	var rawSize, size, encoding, definitionLen, repetitionLen int64
-	codec := format.CompressionCodec(c.codec) //nolint:gosec // An unknown codec is reported.
-	t.fields(func(id int16) bool {            // PageHeader
+	codec := format.CompressionCodec(c.codec)
+	t.fields(func(id int16) bool { // PageHeader
 		switch id {
 		case 2:
 			return t.number(&rawSize)
@@ -170,11 +170,11 @@ func (c columnChunk) searchPage(l *layer, t *thriftReader, search func(io.Reader
 	}
 	page := &io.LimitedReader{R: t.buffer, N: size - levels}
 	what, err := "Parquet", error(nil)
-	switch e := format.Encoding(encoding); e { //nolint:gosec // An unknown encoding is reported.
+	switch e := format.Encoding(encoding); e {
 	case format.PlainDictionary, format.RLEDictionary: // only indexes into the dictionary page
 	case format.Plain, format.DeltaLengthByteArray: // Each value is contiguous.
 		if page.N > 0 {
-			if err = decodePage(l, codec, page, rawSize-levels, search); err == errUnsupported { //nolint:errorlint // Never wrapped.
+			if err = decodePage(l, codec, page, rawSize-levels, search); err == errUnsupported {
 				what += " with " + codec.String()
 			}
 		}

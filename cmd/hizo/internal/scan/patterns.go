@@ -5,7 +5,9 @@ import (
 	"encoding/base64"
 	"encoding/binary"
 	"encoding/json"
+	"fmt"
 	"regexp"
+	"strings"
 	"sync"
 	"unicode"
 	"unicode/utf16"
@@ -128,13 +130,21 @@ func (s *speller) addSpellings(v []byte, partial bool) {
 	if !utf8.Valid(v) {
 		return
 	}
-	var wide16, wide32 []byte
+	xml := strings.NewReplacer("&", "&amp;", "<", "&lt;", ">", "&gt;").Replace(string(v))
+	s.add([]byte(xml), "escaped", partial)
+	var wide16, wide32, ascii []byte
 	for _, r := range string(v) {
-		wide32 = binary.LittleEndian.AppendUint32(wide32, uint32(r)) //nolint:gosec // A rune is not negative.
+		wide32 = binary.LittleEndian.AppendUint32(wide32, uint32(r))
 		for _, unit := range utf16.AppendRune(nil, r) {
 			wide16 = binary.LittleEndian.AppendUint16(wide16, unit)
+			if unit < utf8.RuneSelf {
+				ascii = append(ascii, byte(unit))
+			} else {
+				ascii = fmt.Appendf(ascii, `\u%04x`, unit)
+			}
 		}
 	}
+	s.add(ascii, "escaped", partial) // as Python's json module writes it
 	s.add(wide16, "UTF-16", partial)
 	s.add(wide32, "UTF-32", partial)
 }

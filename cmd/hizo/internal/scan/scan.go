@@ -70,7 +70,7 @@ type Unread struct {
 type Scanner struct {
 	matcher    matcher
 	magics     []magic
-	pairs      [1 << 16]byte // 1 for the first two bytes of each magic, in little-endian order
+	pairs      pairSet
 	baseBudget int64
 }
 
@@ -78,19 +78,17 @@ type Scanner struct {
 func New(values []Value) (s *Scanner, skipped map[int]string) {
 	s, skipped = &Scanner{magics: magics(), baseBudget: baseBudget}, map[int]string{}
 	for _, m := range s.magics {
-		s.pairs[int(m.prefix[0])|int(m.prefix[1])<<8] = 1
+		s.pairs.add(m.prefix)
 	}
-	s.matcher.byAnchor = map[uint64][]*pattern{}
+	var patterns []pattern
 	for i, v := range values {
 		if reason := skipReason(v); reason != "" {
 			skipped[i] = reason
 			continue
 		}
-		patterns := patternsOf(i, v.Bytes)
-		for j := range patterns {
-			s.matcher.add(&patterns[j])
-		}
+		patterns = append(patterns, patternsOf(i, v.Bytes)...)
 	}
+	s.matcher = newMatcher(patterns)
 	return s, skipped
 }
 
@@ -141,7 +139,7 @@ type kind struct {
 // job is the state of one call of Scan.
 type job struct {
 	*Scanner
-	ctx      context.Context //nolint:containedctx // It lives as long as the call.
+	ctx      context.Context
 	progress func(int64)
 	budget   int64 // bytes that may still be decoded
 	held     int64 // bytes that hold has reserved

@@ -149,14 +149,35 @@ func TestOneMatchForEachOccurrence(t *testing.T) {
 	}
 }
 
+func TestSpellingsOfPunctuation(t *testing.T) {
+	s := scanner(t, "pä/ss&<word")
+	for _, text := range []string{`p\u00e4/ss&<word`, `pä\/ss&<word`, "pä/ss&amp;&lt;word", "p%C3%A4%2Fss%26%3Cword"} {
+		if got := scanBytes(t, s, []byte(text)); len(got.Matches) != 1 {
+			t.Errorf("%s: got %+v", text, got)
+		}
+	}
+}
+
+func TestLargeStoredMembers(t *testing.T) {
+	// The archive's own search pauses during a member, and must resume for what follows it.
+	data := slices.Concat(make([]byte, 5*maxPeek), []byte(token))
+	for _, file := range [][]byte{zipped(t, member{"a.pkl", data}), tarred(t, member{"a.pkl", data})} {
+		expect(t, scanBytes(t, scanner(t, token), append(file, token...)), Result{Matches: []Match{
+			{Inside: []string{"a.pkl"}, Offset: 5 * maxPeek},
+			{Offset: int64(len(file))},
+		}})
+	}
+}
+
 func TestValueAcrossBufferBorders(t *testing.T) {
 	// The long value exceeds the history that a layer keeps for its decoders.
-	for _, value := range []string{"s3cr3t!x", token, hex.EncodeToString(noise(1, history*3/4))} {
+	for _, value := range []string{"s3cr3t!x", "fifteen-bytes-1", "pässwort", "ein-längeres-passwort", token, hex.EncodeToString(noise(1, history*3/4))} {
 		s := scanner(t, value)
-		for _, cut := range []int{0, 1, 2, 3, 4, 5, 7, len(value) - 1, len(value)} {
-			file := bytes.Repeat([]byte("-------\n"), 6*chunkSize/8)
+		for _, cut := range []int{0, 1, 2, 3, 4, 5, 6, 7, len(value) - 1, len(value)} {
+			file := bytes.Repeat([]byte("-------\n"), (bufferSize+2*maxPeek)/8)
 			var want Result
-			for border := chunkSize; border < len(file); border += chunkSize {
+			step := (len(value)/chunkSize + 1) * chunkSize
+			for border := maxPeek; border < len(file); border += step {
 				copy(file[border-cut:], value)
 				line := 1 + bytes.Count(file[:border-cut], []byte("\n"))
 				want.Matches = append(want.Matches, Match{Offset: int64(border - cut), Line: line})
@@ -174,12 +195,12 @@ func TestStreamAcrossBufferBorder(t *testing.T) {
 		streams[codec] = compress(t, codec, text)
 	}
 	for codec, stream := range streams {
-		for _, cut := range []int{0, 1, 2, 3, 5, 9, 31, len(stream) - 1, 35 + len(text) + 2} {
-			inside := fmt.Sprintf("%s at %d", codec, chunkSize-cut)
+		for _, cut := range []int{0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 31, len(stream) - 1, 35 + len(text) + 2} {
+			inside := fmt.Sprintf("%s at %d", codec, maxPeek-cut)
 			if codec == "ZIP" {
 				inside = "a.pkl"
 			}
-			file := slices.Concat(make([]byte, chunkSize-cut), stream, []byte("other data"))
+			file := slices.Concat(make([]byte, maxPeek-cut), stream, []byte("other data"))
 			expect(t, scanBytes(t, s, file), Result{Matches: []Match{{Inside: []string{inside}, Offset: 500, Line: 101}}})
 		}
 	}

@@ -52,7 +52,7 @@ var probers = sync.Pool{New: func() any { return new(prober) }}
 // inflates reports whether the start of b is deflate data: it yields need <= 64 bytes, ends
 // properly, or has no error in its first KiB.
 func inflates(b []byte, need int) bool {
-	p := probers.Get().(*prober) //nolint:errcheck,forcetypeassert // The pool has no other type.
+	p := probers.Get().(*prober)
 	defer probers.Put(p)
 	p.in.Reset(b[:min(len(b), 1024)])
 	if r, ok := p.inflate.(flate.Resetter); !ok || r.Reset(&p.in, nil) != nil {

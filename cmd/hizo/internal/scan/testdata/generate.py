@@ -14,6 +14,7 @@ import sqlite3
 import string
 import sys
 import tarfile
+import warnings
 import zipfile
 from pathlib import Path
 
@@ -36,6 +37,7 @@ import ujson
 import yaml
 import zarr
 
+warnings.filterwarnings("ignore", "The .fastparquet. engine is deprecated")
 small = sys.argv[1] == "--small"
 out = Path(sys.argv[-1])
 out.mkdir(parents=True, exist_ok=True)
