@@ -223,10 +223,11 @@ func zstdFrames(l *layer) *frames {
 }
 
 func plausibleZstd(l *layer) bool {
-	// Writers leave the unused bit clear, and use windows and single segments of at most 2 GiB.
+	// Writers leave the unused bit clear, and use windows and single segments of at most 2 GiB. Most
+	// random headers name a dictionary.
 	var h zstd.Header
 	b := l.peek(maxMarker)
-	return l.offset() == 0 || h.Decode(b) == nil && b[4]&0x10 == 0 && h.WindowSize <= 1<<31 &&
+	return l.offset() == 0 || h.Decode(b) == nil && b[4]&0x13 == 0 && h.WindowSize <= 1<<31 &&
 		(!h.SingleSegment || h.FrameContentSize <= 1<<31) && zstdFrames(l).plausible()
 }
 
