@@ -52,7 +52,7 @@ var probers = sync.Pool{New: func() any { return new(prober) }}
 // inflates reports whether the start of b is deflate data: it yields need <= 64 bytes, ends
 // properly, or has no error in its first KiB.
 func inflates(b []byte, need int) bool {
-	p := probers.Get().(*prober) //nolint:errcheck,forcetypeassert // The pool has no other type.
+	p := probers.Get().(*prober)
 	defer probers.Put(p)
 	p.in.Reset(b[:min(len(b), 1024)])
 	if r, ok := p.inflate.(flate.Resetter); !ok || r.Reset(&p.in, nil) != nil {
@@ -223,10 +223,11 @@ func zstdFrames(l *layer) *frames {
 }
 
 func plausibleZstd(l *layer) bool {
-	// Writers leave the unused bit clear, and use windows and single segments of at most 2 GiB.
+	// Writers leave the unused bit clear, and use windows and single segments of at most 2 GiB. Most
+	// random headers name a dictionary.
 	var h zstd.Header
 	b := l.peek(maxMarker)
-	return l.offset() == 0 || h.Decode(b) == nil && b[4]&0x10 == 0 && h.WindowSize <= 1<<31 &&
+	return l.offset() == 0 || h.Decode(b) == nil && b[4]&0x13 == 0 && h.WindowSize <= 1<<31 &&
 		(!h.SingleSegment || h.FrameContentSize <= 1<<31) && zstdFrames(l).plausible()
 }
 
