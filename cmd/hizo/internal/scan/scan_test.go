@@ -162,9 +162,10 @@ func TestLargeStoredMembers(t *testing.T) {
 	// The archive's own search pauses during a member, and must resume for what follows it.
 	data := slices.Concat(make([]byte, 5*maxPeek), []byte(token))
 	for _, file := range [][]byte{zipped(t, member{"a.pkl", data}), tarred(t, member{"a.pkl", data})} {
-		expect(t, scanBytes(t, scanner(t, token), append(file, token...)), Result{Matches: []Match{
+		expect(t, scanBytes(t, scanner(t, token), slices.Concat(file, data[5*maxPeek:], data)), Result{Matches: []Match{
 			{Inside: []string{"a.pkl"}, Offset: 5 * maxPeek},
 			{Offset: int64(len(file))},
+			{Offset: int64(len(file) + len(data))},
 		}})
 	}
 }
