@@ -58,8 +58,7 @@ func Whole(v []byte) []Form {
 	e.SetEscapeHTML(false)
 	if err := e.Encode(string(v)); err == nil {
 		quoted := bytes.TrimSuffix(plain.Bytes(), []byte("\n"))
-		quoted = quoted[1 : len(quoted)-1]
-		add("escaped", quoted, bytes.ReplaceAll(quoted, []byte("/"), []byte(`\/`))) // pandas and ujson write \/
+		add("escaped", quoted[1:len(quoted)-1])
 	}
 	quoted := strconv.AppendQuote(nil, string(v))
 	add("escaped", quoted[1:len(quoted)-1])

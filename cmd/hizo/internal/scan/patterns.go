@@ -126,6 +126,9 @@ func (s *speller) addSpellings(v []byte, partial bool) {
 	s.add(v, "", partial)
 	for _, form := range spelling.Whole(v) {
 		s.add(form.Bytes, form.Encoding, partial)
+		if form.Encoding == "escaped" { // pandas and ujson escape slashes.
+			s.add(bytes.ReplaceAll(form.Bytes, []byte("/"), []byte(`\/`)), form.Encoding, partial)
+		}
 	}
 	if !utf8.Valid(v) {
 		return
