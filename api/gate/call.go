@@ -22,6 +22,7 @@ type Subject struct {
 	Resource policy.Resource
 	Name     string          // resource name, as shown in the audit record
 	Detail   string          // extra text for the audit record; must not contain secret values
+	About    string          // a user or workload that Detail names, and that must exist; see unknownName
 	Ref      *name.Reference // requested secret field and version; nil unless Action is policy.Inject
 	Granted  bool            // true if the definition of the caller's pipeline allows this access
 	// Shared is true if the secret belongs to another vault, and is accessed through an upstream (a
@@ -122,6 +123,8 @@ type Attempt struct {
 	reads      []fsm.Read
 	extraReads []fsm.Read // more objects that the decision depends on, added by DependOn
 
+	masked map[*Subject]maskedSubject // set by findUnknown; nil if all names exist
+
 	vaultRoles vaultRoles // the result of the last call to bindingsIn
 
 	account   Account // set by chargeVault if a quota applies
@@ -154,6 +157,11 @@ func (a *Attempt) DependOnIndex(object string, index uint64) {
 func (a *Attempt) readSet() []fsm.Read {
 	if len(a.extraReads) == 0 {
 		return a.reads
+	}
+	if a.masked != nil { // the key of a missing object would put the unknown name into the Raft log
+		return slices.DeleteFunc(slices.Concat(a.reads, a.extraReads), func(r fsm.Read) bool {
+			return r.Index == 0 && !slices.Contains(a.reads, r)
+		})
 	}
 	return slices.Concat(a.reads, a.extraReads)
 }

@@ -315,6 +315,7 @@ func (g *Gate) runAttempt(ctx context.Context, c *Call, a *Attempt) (*Result, er
 		g.countForged(a, err)
 		return nil, err
 	}
+	a.findUnknown()
 	denied := firstDenied(verdicts)
 	needsPermission := a.Entitled || slices.ContainsFunc(verdicts, func(v *verdict) bool {
 		return !v.needsNoPermission
@@ -342,7 +343,11 @@ func (g *Gate) runAttempt(ctx context.Context, c *Call, a *Attempt) (*Result, er
 	}
 	cmd := fsm.Command{Principal: a.Caller.Name, Request: a.RequestID, Attempt: attemptOf(ctx, a.RequestID)}
 	if c.Body != nil {
-		cmd.Body, err = c.Body(a)
+		if cmd.Body, err = c.Body(a); err == nil && cmd.Body != nil && a.masked != nil {
+			// The command would put the unknown name into the Raft log. And if the name were
+			// created meanwhile, the command would take effect without being audited under it.
+			err = apierror.New(hizov1.ReasonNotFound)
+		}
 		if err != nil && g.isReplay(c, a) {
 			cmd.Body, err = &fsm.SecretDelete{}, nil
 		}
@@ -472,7 +477,7 @@ func (g *Gate) countAbandoned(ctx context.Context, a *Attempt, err error) {
 	g.throttle.count(countKey{
 		principal: a.Caller.Name, action: string(a.Subjects[0].Action), decision: fsm.Failed,
 		detail: "not applied: the client disconnected",
-	}, a.origin.addr, subjectNames(a.Subjects)...)
+	}, a.origin.addr, a.subjectNames()...)
 }
 
 // reject handles an error in a call that the policies allow. It audits an error from Deny as a

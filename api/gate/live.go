@@ -18,9 +18,9 @@ import (
 //
 // Only server code can create a LiveView, so a client can't use one to avoid being audited.
 type LiveView struct {
-	screen, address string
-	opened          atomic.Pointer[Result] // result of the first call; set once its audit record has committed
-	denied          sync.Map               // actions whose denial was already audited
+	screen string
+	opened atomic.Pointer[Result] // result of the first call; set once its audit record has committed
+	denied sync.Map               // actions whose denial was already audited
 }
 
 type liveKey struct{}
@@ -28,10 +28,10 @@ type liveKey struct{}
 var errNotLive = errors.New("a live screen may only read, and only with the token that opened it")
 
 // WithLiveView returns a new LiveView and the context for its calls. The `screen` argument is a
-// constant page name for the audit record. The `address` argument identifies the page's content. It
-// may contain user input, so it is audited in encrypted form.
-func WithLiveView(ctx context.Context, screen, address string) (context.Context, *LiveView) {
-	l := &LiveView{screen: screen, address: address}
+// constant page name for the audit record. The page's URL is not audited, because it may hold a
+// search text.
+func WithLiveView(ctx context.Context, screen string) (context.Context, *LiveView) {
+	l := &LiveView{screen: screen}
 	return context.WithValue(ctx, liveKey{}, l), l
 }
 
@@ -47,7 +47,7 @@ func (g *Gate) runLiveAttempt(ctx context.Context, c *Call, a *Attempt) (*Result
 	}
 	if first == nil {
 		opening := *c
-		opening.AuditDenialsOnly, opening.Detail, opening.Reason = false, "live screen "+l.screen, l.address
+		opening.AuditDenialsOnly, opening.Detail, opening.Reason = false, "live screen "+l.screen, ""
 		res, err := g.runAttempt(ctx, &opening, a)
 		if err == nil {
 			l.opened.Store(res)

@@ -265,7 +265,7 @@ func (g *Gate) rejectLogin(ctx context.Context, l *Login, a *Attempt) error {
 		// be a password typed into the wrong field.
 		reads = nil
 	}
-	audit, err := a.auditLogin(l, anonymousText, resource, map[string]string{"account": l.Account.String()})
+	audit, err := a.auditLogin(l, anonymousText, resource, map[string]string{"account": resource})
 	if err != nil {
 		return err
 	}

@@ -87,8 +87,12 @@ func (g *Gate) buildAudits(c *Call, a *Attempt, verdicts []*verdict) ([]fsm.Audi
 		if a.signed != nil && i == 0 {
 			claims = a.signed.claims
 		}
+		bind := v.bind
+		if audits[i].Resource != v.audit.Resource {
+			bind = envelope.AuditBind(a.Caller.Name, audits[i].Action, audits[i].Resource)
+		}
 		var err error
-		if audits[i].Private, err = a.sealPrivate(v.bind, a.origin.addr, reason, request, claims); err != nil {
+		if audits[i].Private, err = a.sealPrivate(bind, a.origin.addr, reason, request, claims); err != nil {
 			return nil, err
 		}
 	}
@@ -100,6 +104,9 @@ func (a *Attempt) publicAudit(c *Call, t *Subject, v *verdict) fsm.Audit {
 	audit := v.audit
 	if c.Detail != "" {
 		audit.Detail = strings.TrimLeft(audit.Detail+" "+c.Detail, " ")
+	}
+	if m, ok := a.masked[t]; ok {
+		audit.Resource, audit.Detail = m.name, m.detail
 	}
 	audit.Detail, audit.Generation = a.withAuthority(t, v.decision.Allowed, audit.Detail), a.Cluster.AuditGeneration
 	return audit
@@ -120,7 +127,9 @@ func (g *Gate) buildDenials(c *Call, a *Attempt, verdicts []*verdict, why *verdi
 		// the policies allowed this action, but a hard-coded rule denied it
 		case why.set == nil && (why.subject == 0 || why.subject == i+1):
 			audits[i].Decision, audits[i].Policies = fsm.Denied, nil
-			audits[i].Detail = appendReason(audits[i].Detail, why.missing)
+			if a.masked == nil { // the reason may repeat an unknown name
+				audits[i].Detail = appendReason(audits[i].Detail, why.missing)
+			}
 		default:
 			audits[i].Decision = fsm.Failed
 			audits[i].Detail = appendReason(audits[i].Detail, DeniedTogether)

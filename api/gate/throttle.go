@@ -153,19 +153,11 @@ func (g *Gate) CountRejected(addr netip.Addr, principal, why string) {
 	}, addr)
 }
 
-func subjectNames(subjects []Subject) []string {
-	list := make([]string, 0, min(len(subjects), maxExamples))
-	for i := range subjects[:min(len(subjects), maxExamples)] {
-		list = append(list, subjects[i].Name)
-	}
-	return list
-}
-
 // countRateLimited counts a call that exceeded its principal's rate limit.
 func (th *auditThrottle) countRateLimited(a *Attempt, decision fsm.Decision) {
 	th.count(countKey{
 		principal: a.Caller.Name, action: string(a.Subjects[0].Action), decision: decision, detail: detailStopped,
-	}, a.origin.addr, subjectNames(a.Subjects)...)
+	}, a.origin.addr, a.subjectNames()...)
 }
 
 // countForged counts a call that failed because a stored object was tampered with outside the
@@ -183,7 +175,7 @@ func (g *Gate) countForged(a *Attempt, err error) {
 	if len(a.Subjects) > 0 {
 		k.action = string(a.Subjects[0].Action)
 	}
-	g.throttle.count(k, a.origin.addr, subjectNames(a.Subjects)...)
+	g.throttle.count(k, a.origin.addr, a.subjectNames()...)
 }
 
 // recordRejection commits the audit records of a denied or failed call. It only increments a
@@ -209,7 +201,7 @@ func (g *Gate) recordRejection(
 	g.throttle.count(countKey{
 		principal: a.Caller.Name, action: string(a.Subjects[0].Action), decision: decision,
 		detail: "rejected while the disks were full",
-	}, a.origin.addr, subjectNames(a.Subjects)...)
+	}, a.origin.addr, a.subjectNames()...)
 	return g.confirmDecision(ctx, a)
 }
 
@@ -316,8 +308,14 @@ func (g *Gate) recordCounts(ctx context.Context, v View, counts []pendingCount) 
 	audits := make([]fsm.Audit, 0, len(counts))
 	for _, c := range counts {
 		resource := ""
-		if c.action == actionLogin && len(c.resources) == 1 {
-			resource = knownAccount(v.Store, c.resources[0])
+		if c.action == actionLogin {
+			c.resources = slices.Clone(c.resources)
+			for i, account := range c.resources {
+				c.resources[i] = knownAccount(v.Store, account)
+			}
+			if len(c.resources) == 1 {
+				resource = c.resources[0]
+			}
 		}
 		audit := fsm.Audit{Action: c.action, Resource: resource, Decision: c.decision, Detail: c.detail, Count: c.count}
 		bind := envelope.AuditBind(c.principal, c.action, resource)
@@ -343,7 +341,7 @@ func (g *Gate) recordCounts(ctx context.Context, v View, counts []pendingCount) 
 	return apierror.FromResult(result)
 }
 
-// knownAccount returns the account name for the plaintext part of an audit record. It replaces an
+// knownAccount returns the account name for an audit record. It replaces an
 // unknown name with "?", because users sometimes type their password into the name field.
 func knownAccount(store *fsm.Store, account string) string {
 	p, err := name.ParsePrincipal(account)

@@ -27,7 +27,7 @@ const (
 	heartbeat     = 10 * time.Second // keepalive interval; the script reconnects if a stream is idle for much longer
 	loadTimeout   = 10 * time.Second
 	maxRenders    = 2    // concurrent renders of live screens per node
-	maxAddress    = 1024 // maximum URL length in bytes; limited because the whole URL is audited
+	maxAddress    = 1024 // maximum URL length in bytes; a stream keeps its URL in memory
 )
 
 // liveScreen is the state of one screen that is open in a browser and receives live updates. It
@@ -63,7 +63,7 @@ func (r *request) streamUpdates(s *liveScreen) error {
 		return invalid("The address is too long for live updates. Use fewer filters.")
 	}
 	var live *gate.LiveView
-	r.ctx, live = gate.WithLiveView(r.ctx, s.template, r.URL.RequestURI())
+	r.ctx, live = gate.WithLiveView(r.ctx, s.template)
 	if !s.public {
 		// the first RPC with this context writes the stream's audit record
 		me, err := onOwnStack(func() (*hizov1.WhoAmIResponse, error) {

@@ -97,7 +97,7 @@ func main() { os.Exit(execute(os.Args[1:])) }
 // execute parses and runs one command line, and returns the exit code.
 func execute(args []string) int {
 	var c grammar
-	s := &cli.Session{Flags: &c.Globals, Stdin: os.Stdin, Stdout: os.Stdout, Stderr: os.Stderr}
+	s := &cli.Session{Args: args, Flags: &c.Globals, Stdin: os.Stdin, Stdout: os.Stdout, Stderr: os.Stderr}
 	switch {
 	case len(args) == 0:
 		args = []string{"--help"}

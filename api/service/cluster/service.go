@@ -323,6 +323,9 @@ func (s *Service) TransferLeader(
 	if err != nil {
 		return nil, err
 	}
+	if _, ok := res.Store.Member(to); !ok && to != "" { // the node would log the unknown name
+		return nil, apierror.WithObject(apierror.New(hizov1.ReasonNotFound), "node "+to)
+	}
 	self := s.node.ID() + " in term "
 	now := fmt.Sprint(self, s.node.Status().Term)
 	first := res.FirstAttempt(ctx, now)

@@ -30,7 +30,9 @@ func (s *Service) ListGrants(ctx context.Context, req *hizov1.ListGrantsRequest)
 	if p.Kind == name.KindWorkload {
 		action = policy.WorkloadList
 	}
-	list := &gate.Call{Subjects: []gate.Subject{gate.OnSystem(action)}, Detail: "what " + p.String() + " made"}
+	list := &gate.Call{
+		Subjects: []gate.Subject{gate.OnSystem(action)}, Detail: "what " + s.gate.KnownPrincipal(p.String()) + " made",
+	}
 	return gate.Read(ctx, s.gate, list, func(res *gate.Result) (*hizov1.ListGrantsResponse, error) {
 		if p.Kind == name.KindNode || res.Store.Index(gate.ObjPrincipal(p)) == 0 {
 			return nil, apierror.WithObject(apierror.New(hizov1.ReasonNotFound), string(p.Kind)+" "+p.Name)

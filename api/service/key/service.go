@@ -6,6 +6,7 @@ package key
 import (
 	"context"
 	"errors"
+	"slices"
 	"strings"
 	"time"
 
@@ -53,6 +54,9 @@ func New(c Config) *Service {
 // onKeys returns the authorization subject for an action on a group of keys, such as "root",
 // "certificates" or "vault/NAME".
 func onKeys(action policy.Action, subject string) gate.Subject {
+	if subject != "" && !slices.Contains(fixedSubjects, subject) && !strings.HasPrefix(subject, "vault/") {
+		subject = "?" // it may be a secret pasted by mistake
+	}
 	return gate.Subject{Action: action, Resource: policy.System(), Name: subject}
 }
 
@@ -82,10 +86,12 @@ func (s *Service) RotateVault(
 	return &hizov1.RotateVaultResponse{Vault: vault, KeyGeneration: v.Generation}, nil
 }
 
+// fixedSubjects lists the names of keys other than vault/NAME.
+var fixedSubjects = []string{fsm.KeyRoot, fsm.KeyNodeShares, fsm.KeyKeyHolderShares, fsm.KeyCertificates, fsm.KeyVaults}
+
 // checkSubject validates the name of the keys to rotate.
 func checkSubject(store *fsm.Store, text string) error {
-	switch text {
-	case fsm.KeyRoot, fsm.KeyNodeShares, fsm.KeyKeyHolderShares, fsm.KeyCertificates, fsm.KeyVaults:
+	if slices.Contains(fixedSubjects, text) {
 		return nil
 	}
 	if vault, ok := strings.CutPrefix(text, "vault/"); ok {

@@ -31,11 +31,8 @@ func (s *Service) Find(ctx context.Context, req *hizov1.FindRequest) (*hizov1.Fi
 		return nil, apierror.Invalid("text", "search for at most %d bytes", maxFindText)
 	}
 	words := strings.Fields(strings.ToLower(req.GetText()))
-	// The search text may be a pasted secret. Put it in Reason, because the audit log stores that
-	// field encrypted.
-	call := &gate.Call{
-		Subjects: []gate.Subject{gate.OnSystem(policy.Search)}, Detail: req.GetKind(), Reason: req.GetText(),
-	}
+	// The search text is not audited, because it may be a pasted secret.
+	call := &gate.Call{Subjects: []gate.Subject{gate.OnSystem(policy.Search)}, Detail: req.GetKind()}
 	return readVisible(ctx, s.gate, call, func(v *callerView) *hizov1.FindResponse {
 		out := &hizov1.FindResponse{}
 		var lists []nameList

@@ -129,9 +129,11 @@ func identitySubjects(p name.PipelineName, add, remove []string) []gate.Subject 
 	var out []gate.Subject
 	for _, id := range add {
 		out = append(out, request.OnPipeline(policy.PipelineGrant, p, "is run by "+id))
+		out[len(out)-1].About = id
 	}
 	for _, id := range remove {
 		out = append(out, request.OnPipeline(policy.PipelineGrant, p, "is no longer run by "+id))
+		out[len(out)-1].About = id
 	}
 	return out
 }
@@ -217,6 +219,11 @@ func (s *Service) SetIdentities(ctx context.Context, req *hizov1.SetIdentitiesRe
 		edit: func(a *gate.Attempt, next *fsm.Pipeline) error {
 			if err := checkRunnable(a, p, add); err != nil {
 				return err
+			}
+			for _, id := range remove { // a typo must not look like a revocation
+				if a.Store.Index(id) == 0 {
+					return apierror.NotFound("%s not found: see `hizo pipeline show %s`", id, p)
+				}
 			}
 			next.Identities = append(next.Identities, add...)
 			slices.Sort(next.Identities)

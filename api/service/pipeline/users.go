@@ -39,8 +39,11 @@ func (s *Service) SetUsers(ctx context.Context, req *hizov1.SetUsersRequest) (*h
 		if req.GetRemove() {
 			detail = "may no longer be run by "
 		}
-		users, subjects = append(users, u), append(subjects,
-			request.OnPipeline(policy.PipelineGrant, p, detail+u.String()))
+		t := request.OnPipeline(policy.PipelineGrant, p, detail+u.String())
+		if u.Kind == name.KindUser {
+			t.About = u.String()
+		}
+		users, subjects = append(users, u), append(subjects, t)
 	}
 	res, err := s.gate.Do(ctx, &gate.Call{
 		Mutation: req, Subjects: subjects, Removes: req.GetRemove(),

@@ -4,7 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
+	"unicode"
 
 	"github.com/alecthomas/kong"
 
@@ -37,6 +39,9 @@ func (s *Session) Fail(err error) int {
 	if code != ExitUnknownOutcome && (signaled || errors.Is(err, errInterrupted)) {
 		text, code = s.interrupted()
 	}
+	if e, ok := errors.AsType[*client.Error](err); code == ExitLocalError || ok && echoesInput[e.Reason] {
+		text = elideCredentials(text, s.Args)
+	}
 	if mayContainUntrustedText(err) {
 		text = Printable(text)
 	}
@@ -47,6 +52,43 @@ func (s *Session) Fail(err error) int {
 		prefix = "      "
 	}
 	return code
+}
+
+// echoesInput holds the reasons of the errors that quote input which has matched nothing.
+var echoesInput = map[string]bool{
+	hizov1.ReasonInvalid: true, hizov1.ReasonNotFound: true, hizov1.ReasonPermissionDenied: true,
+}
+
+// minCredential is the length of the shortest run of letters and digits that is taken for random.
+const minCredential = 20
+
+// elideCredentials shortens the quotations of arguments that look like a generated credential. An
+// error often ends up in a CI log, which the command line with its expanded variables does not.
+// Paths, URLs and references are not shortened. Nor is a password that looks like a name.
+func elideCredentials(text string, args []string) string {
+	separates := func(r rune) bool { return r > unicode.MaxASCII || !unicode.IsLetter(r) && !unicode.IsDigit(r) }
+	for _, arg := range args {
+		if _, value, ok := strings.Cut(arg, "="); ok && strings.HasPrefix(arg, "-") {
+			arg = value
+		}
+		if first, _, isPath := strings.Cut(arg, "/"); isPath && strings.ToLower(first) == first {
+			continue
+		}
+		words := strings.FieldsFunc(arg, separates)
+		if !slices.ContainsFunc(words, func(w string) bool {
+			return len(w) >= minCredential && strings.ContainsFunc(w, unicode.IsDigit) &&
+				strings.ContainsFunc(w, unicode.IsLetter)
+		}) {
+			continue
+		}
+		// Work on words, because an error may quote only the start or a part of the argument.
+		for _, word := range strings.FieldsFunc(text, separates) {
+			if len(word) >= 8 && strings.Contains(arg, word) {
+				text = strings.Replace(text, word, word[:3]+"…", 1)
+			}
+		}
+	}
+	return text
 }
 
 // mayContainUntrustedText reports whether err can contain text that other users wrote. That applies

@@ -35,6 +35,7 @@ type Globals struct {
 
 // Session is what all commands share: the global flags, the standard streams and the client.
 type Session struct {
+	Args         []string // the command line, whose credentials Fail keeps out of errors
 	Ctx          context.Context
 	Flags        *Globals
 	Stdin        *os.File

@@ -1,0 +1,202 @@
+package main
+
+import (
+	"bytes"
+	"cmp"
+	"fmt"
+	"io/fs"
+	"log/slog"
+	"maps"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/alecthomas/kong"
+
+	"github.com/hizo/hizo/api"
+	"github.com/hizo/hizo/api/apitest"
+	"github.com/hizo/hizo/api/gate"
+	"github.com/hizo/hizo/cluster/rotate"
+	"github.com/hizo/hizo/cluster/target"
+	"github.com/hizo/hizo/cluster/target/generated"
+	"github.com/hizo/hizo/transport/limit"
+)
+
+// storedInput lists the arguments and flags whose text is meant to be stored, as COMMAND INPUT, or
+// as INPUT for all commands.
+var storedInput = []string{
+	"--reason", "--execution",
+	// names that are being created
+	"vault create <name>", "user create <name>", "auth issuer put <name>",
+	"audit sink put <name>", "cluster join-token --node",
+	// settings and grants
+	"rotation set --field", "auth issuer put --audience", "auth id-token allow <audience>",
+	"auth id-token disallow <audience>",
+}
+
+// echoedInput lists the arguments and flags that are printed in full, but must not be stored.
+var echoedInput = []string{"run <command> ...", "scan --vault"}
+
+// notPasted lists the commands that get no canary, with the reason.
+var notPasted = map[string]string{
+	"cluster seal": "ends the test's cluster",
+	"logout":       "ends the test's login",
+}
+
+// validInput holds text for the required arguments and flags, as "COMMAND NAME" or NAME. Without
+// it, a command would fail before it sends the canary anywhere.
+var validInput = map[string]string{
+	"vault/path": "ml/db", "vault/name": "ml/app", "vault/role": "ml/db", "vault/upstream": "ml/db", "vault": "ml",
+	"pipeline": "ml/app", "workload": "ml/app", "user": "bob", "name": "bob", "principal": "user/bob",
+	"role": "PipelineOwner", "action": "reveal", "resource": "ml/db", "kind": "postgresql", "admin": "ml/db",
+	"version": "9", "offline": "1h", "threshold": "1", "sequence": "1", "from": "1", "command": "true",
+	"fingerprint": strings.Repeat("ab", 32), "auth binding put name": "ml/app",
+}
+
+// moreFlags holds flags that a command needs, although its grammar does not require them.
+var moreFlags = map[string]string{
+	"user create": "--no-password", "login": "--password-stdin", "auth issuer put": "--github",
+}
+
+// A canary is a valid name of every kind, and looks like an API key.
+const canaryFormat = "sk-c4n4ry%04dq7w3e9r5t1y8u2"
+
+var canaries = regexp.MustCompile(`c4n4ry(\d{4})`)
+
+// paste is a command line with a canary in one argument or flag.
+type paste struct {
+	command, input string
+	args           []string
+}
+
+// pastes returns a paste for each argument and flag of a command and of its subcommands.
+func pastes(n *kong.Node, list []paste) []paste {
+	for _, child := range n.Children {
+		if !child.Hidden && notPasted[child.Path()] == "" {
+			list = pastes(child, list)
+		}
+	}
+	if len(n.Children) > 0 {
+		return list
+	}
+	values, flags := slices.Clone(n.Positional), n.Flags
+	if n.Path() == "whoami" { // one command stands for all in the global flags
+		flags = slices.Concat(flags, n.Parent.Flags)
+	}
+	for _, f := range flags {
+		if !f.IsBool() {
+			values = append(values, f.Value)
+		}
+	}
+	for _, pasted := range values {
+		p := paste{command: n.Path(), input: pasted.ShortSummary()}
+		p.args = strings.Fields(n.Path() + " " + moreFlags[n.Path()])
+		if slices.ContainsFunc(flags, func(f *kong.Flag) bool { return f.Name == "yes" }) {
+			p.args = append(p.args, "--yes")
+		}
+		var positional []string
+		for _, v := range values {
+			text := cmp.Or(validInput[n.Path()+" "+v.Name], validInput[v.Name], "x")
+			if v == pasted {
+				text = fmt.Sprintf(canaryFormat, len(list))
+			} else if !v.Required && (v.Flag != nil || pasted.Flag != nil || v.Position > pasted.Position) {
+				continue
+			}
+			if v.Flag != nil {
+				p.args = append(p.args, "--"+v.Name+"="+text)
+			} else {
+				positional = append(positional, text)
+			}
+		}
+		p.args = append(p.args, positional...)
+		list = append(list, p)
+	}
+	return list
+}
+
+// TestPastedValuesAreNotStored_Slow pastes a canary into every argument and flag of every command.
+// It then searches the errors, the audit log with its encrypted parts, and the node's log and files.
+func TestPastedValuesAreNotStored_Slow(t *testing.T) {
+	t.Parallel()
+	log, err := os.Create(filepath.Join(t.TempDir(), "log"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = log.Close() })
+	r := newReader(t, false, func(o *apitest.Options) {
+		o.Logger = slog.New(slog.NewTextHandler(log, &slog.HandlerOptions{Level: slog.LevelDebug}))
+		o.Limits.Rates.Denials = limit.Rate{Every: 1, Burst: 1 << 20} // a record for each rejection
+		configure := o.Configure
+		o.Configure = func(c *api.Config) {
+			configure(c)
+			c.Rotations = rotate.New(rotate.Config{Targets: map[string]target.Target{"generated": generated.New()}})
+		}
+	})
+	r.prepare(`hizo vault create ml; hizo secret put ml/db password=x; hizo pipeline create ml/app
+		hizo workload create ml/app; hizo user create bob --no-password
+		hizo rotation set ml/db --target generated --every 720h`)
+	parser, err := newParser(&grammar{})
+	r.must(err)
+	list := pastes(parser.Model.Node, nil)
+
+	found := map[int][]string{}
+	search := func(place string, text []byte) {
+		for _, m := range canaries.FindAllSubmatch(text, -1) {
+			var i int
+			if _, _ = fmt.Sscanf(string(m[1]), "%04d", &i); !slices.Contains(found[i], place) {
+				found[i] = append(found[i], place)
+			}
+		}
+	}
+	node := r.cluster.Leader()
+	for _, p := range list {
+		var stderr bytes.Buffer
+		cmd, records := exec.CommandContext(t.Context(), "hizo", p.args...), node.Store().AuditSize()
+		cmd.Dir, cmd.Env, cmd.Stderr = r.dir, append(r.env, "VISUAL=true", "EDITOR=true"), &stderr
+		cmd.Stdin = strings.NewReader(apitest.Password)
+		r.must(cmd.Start())
+		done := make(chan error, 1)
+		go func() { done <- cmd.Wait() }()
+		if p.command == "secret watch" { // it runs until it is stopped
+			r.cluster.Await("the watch", func() bool { return len(done) > 0 || node.Store().AuditSize() > records })
+			_ = cmd.Process.Kill()
+		}
+		if <-done != nil && !slices.Contains(echoedInput, p.command+" "+p.input) {
+			search("the error", stderr.Bytes())
+		}
+	}
+	r.prepare("hizo secret list ml") // the login has lasted
+
+	keys, err := node.Keyring()
+	r.must(err)
+	for record, err := range node.Store().AuditRecords(0, node.Store().AuditSize()) {
+		r.must(err)
+		private, err := gate.OpenPrivate(keys, record)
+		r.must(err)
+		search("the audit log", fmt.Append(nil, record, private))
+	}
+	search("the node's log", []byte(textOf(t, log.Name())))
+	r.cluster.Kill(node)
+	r.must(filepath.WalkDir(node.Dir, func(path string, d fs.DirEntry, err error) error {
+		if err == nil && d.Type().IsRegular() {
+			search("the data directory", []byte(textOf(t, path)))
+		}
+		return err
+	}))
+
+	unused := slices.Clone(storedInput)
+	for _, i := range slices.Sorted(maps.Keys(found)) {
+		p := list[i]
+		excepts := func(e string) bool { return e == p.input || e == p.command+" "+p.input }
+		if unused = slices.DeleteFunc(unused, excepts); !slices.ContainsFunc(storedInput, excepts) {
+			t.Errorf("%s %s: the canary is in %s", p.command, p.input, strings.Join(found[i], ", "))
+		}
+	}
+	if len(unused) > 0 {
+		t.Errorf("no canary of %q was found: the search fails, or storedInput is out of date", unused)
+	}
+}
