@@ -3,6 +3,7 @@ package main
 import (
 	"bytes"
 	"cmp"
+	"flag"
 	"fmt"
 	"io/fs"
 	"log/slog"
@@ -25,6 +26,8 @@ import (
 	"github.com/hizo/hizo/cluster/target/generated"
 	"github.com/hizo/hizo/transport/limit"
 )
+
+var pasteCanaries = flag.Bool("pasted", false, "paste a canary into every argument and flag")
 
 // storedInput lists the arguments and flags whose text is meant to be stored, as COMMAND INPUT, or
 // as INPUT for all commands.
@@ -118,9 +121,12 @@ func pastes(n *kong.Node, list []paste) []paste {
 	return list
 }
 
-// TestPastedValuesAreNotStored_Slow pastes a canary into every argument and flag of every command.
+// TestPastedValuesAreNotStored pastes a canary into every argument and flag of every command.
 // It then searches the errors, the audit log with its encrypted parts, and the node's log and files.
-func TestPastedValuesAreNotStored_Slow(t *testing.T) {
+func TestPastedValuesAreNotStored(t *testing.T) {
+	if !*pasteCanaries {
+		t.Skip("starts hundreds of processes: run make e2e SUITE=pasted")
+	}
 	t.Parallel()
 	log, err := os.Create(filepath.Join(t.TempDir(), "log"))
 	if err != nil {
