@@ -69,6 +69,7 @@ var fullLists = map[string]struct {
 	}},
 	"secrets": {fillSecrets, []fullList{
 		{"SecretService.List", "items", inML, 2500 + 1},
+		{"PolicyService.Who", "secrets", `{"resource": "ml/"}`, 2500 + 1},
 		{"SecretService.ListInjectable", "secrets", "{}", 2500 + 1},
 		{"SecretService.Versions", "items", ofDB, fsm.MaxVersions},
 	}},
@@ -123,6 +124,7 @@ var shortLists = map[string]string{
 	"as many as the request or the pipeline names": "InjectResponse.values InjectResponse.variables InjectResponse.missing InjectResponse.warnings " +
 		"ReencryptResponse.items WatchResponse.Position.secrets InjectResponse.Whole.paths",
 	"cut by mostUrgent or abridge, or 10": "WhoCanResponse.paths AccessPath.variables AccessPath.references AccessPath.depends_on " +
+		"WhoCanResponse.Secret.paths " +
 		"CheckPipelineResponse.variables CheckPipelineResponse.consumers CheckPipelineResponse.warnings CheckPipelineResponse.runs CheckPipelineResponse.denials",
 	"the runners of one pipeline":            "CheckPipelineResponse.runners",
 	"a stream sends 256 at a time":           "WatchResponse.events",

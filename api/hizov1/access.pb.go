@@ -26,12 +26,15 @@ const (
 
 type WhoCanRequest struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
-	Resource string                 `protobuf:"bytes,1,opt,name=resource,proto3" json:"resource,omitempty"` // Required. VAULT/PATH or VAULT/PATH#FIELD.
+	Resource string                 `protobuf:"bytes,1,opt,name=resource,proto3" json:"resource,omitempty"` // Required. VAULT/PATH, VAULT/PATH#FIELD, or VAULT/ for every secret of a vault.
 	Action   string                 `protobuf:"bytes,2,opt,name=action,proto3" json:"action,omitempty"`     // Empty or one of: reveal, inject, connect. Empty means all three.
 	// Name of the policy that draft_text would replace. If draft_text is empty, that policy is
 	// treated as deleted.
-	DraftName     string `protobuf:"bytes,3,opt,name=draft_name,json=draftName,proto3" json:"draft_name,omitempty"`
-	DraftText     string `protobuf:"bytes,4,opt,name=draft_text,json=draftText,proto3" json:"draft_text,omitempty"` // Cedar text of a draft policy to evaluate; it is not stored
+	DraftName string `protobuf:"bytes,3,opt,name=draft_name,json=draftName,proto3" json:"draft_name,omitempty"`
+	DraftText string `protobuf:"bytes,4,opt,name=draft_text,json=draftText,proto3" json:"draft_text,omitempty"` // Cedar text of a draft policy to evaluate; it is not stored
+	// pagination cursor for VAULT/: the `next` field of the previous response; empty or unset for the
+	// first page
+	After         *string `protobuf:"bytes,5,opt,name=after,proto3,oneof" json:"after,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -94,11 +97,20 @@ func (x *WhoCanRequest) GetDraftText() string {
 	return ""
 }
 
+func (x *WhoCanRequest) GetAfter() string {
+	if x != nil && x.After != nil {
+		return *x.After
+	}
+	return ""
+}
+
 type WhoCanResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// at most 1000 access paths, sorted by principal; paths that the draft policy changes come first
-	Paths         []*AccessPath `protobuf:"bytes,1,rep,name=paths,proto3" json:"paths,omitempty"`
-	Omitted       uint32        `protobuf:"varint,2,opt,name=omitted,proto3" json:"omitted,omitempty"` // number of paths omitted
+	Paths         []*AccessPath            `protobuf:"bytes,1,rep,name=paths,proto3" json:"paths,omitempty"`
+	Omitted       uint32                   `protobuf:"varint,2,opt,name=omitted,proto3" json:"omitted,omitempty"` // number of paths omitted
+	Secrets       []*WhoCanResponse_Secret `protobuf:"bytes,3,rep,name=secrets,proto3" json:"secrets,omitempty"`  // set instead of `paths` if the resource is VAULT/
+	Next          string                   `protobuf:"bytes,4,opt,name=next,proto3" json:"next,omitempty"`        // cursor of the next page; empty on the last page
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -145,6 +157,20 @@ func (x *WhoCanResponse) GetOmitted() uint32 {
 		return x.Omitted
 	}
 	return 0
+}
+
+func (x *WhoCanResponse) GetSecrets() []*WhoCanResponse_Secret {
+	if x != nil {
+		return x.Secrets
+	}
+	return nil
+}
+
+func (x *WhoCanResponse) GetNext() string {
+	if x != nil {
+		return x.Next
+	}
+	return ""
 }
 
 // AccessPath is one way in which a principal can access a value.
@@ -428,6 +454,66 @@ func (x *CheckPipelineResponse) GetReady() bool {
 	return false
 }
 
+type WhoCanResponse_Secret struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Path          string                 `protobuf:"bytes,1,opt,name=path,proto3" json:"path,omitempty"`
+	Paths         []*AccessPath          `protobuf:"bytes,2,rep,name=paths,proto3" json:"paths,omitempty"` // as in a response for this secret alone
+	Omitted       uint32                 `protobuf:"varint,3,opt,name=omitted,proto3" json:"omitted,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *WhoCanResponse_Secret) Reset() {
+	*x = WhoCanResponse_Secret{}
+	mi := &file_hizov1_access_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *WhoCanResponse_Secret) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*WhoCanResponse_Secret) ProtoMessage() {}
+
+func (x *WhoCanResponse_Secret) ProtoReflect() protoreflect.Message {
+	mi := &file_hizov1_access_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use WhoCanResponse_Secret.ProtoReflect.Descriptor instead.
+func (*WhoCanResponse_Secret) Descriptor() ([]byte, []int) {
+	return file_hizov1_access_proto_rawDescGZIP(), []int{1, 0}
+}
+
+func (x *WhoCanResponse_Secret) GetPath() string {
+	if x != nil {
+		return x.Path
+	}
+	return ""
+}
+
+func (x *WhoCanResponse_Secret) GetPaths() []*AccessPath {
+	if x != nil {
+		return x.Paths
+	}
+	return nil
+}
+
+func (x *WhoCanResponse_Secret) GetOmitted() uint32 {
+	if x != nil {
+		return x.Omitted
+	}
+	return 0
+}
+
 type CheckPipelineResponse_Variable struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -456,7 +542,7 @@ type CheckPipelineResponse_Variable struct {
 
 func (x *CheckPipelineResponse_Variable) Reset() {
 	*x = CheckPipelineResponse_Variable{}
-	mi := &file_hizov1_access_proto_msgTypes[5]
+	mi := &file_hizov1_access_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -468,7 +554,7 @@ func (x *CheckPipelineResponse_Variable) String() string {
 func (*CheckPipelineResponse_Variable) ProtoMessage() {}
 
 func (x *CheckPipelineResponse_Variable) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_access_proto_msgTypes[5]
+	mi := &file_hizov1_access_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -548,7 +634,7 @@ type CheckPipelineResponse_Consumer struct {
 
 func (x *CheckPipelineResponse_Consumer) Reset() {
 	*x = CheckPipelineResponse_Consumer{}
-	mi := &file_hizov1_access_proto_msgTypes[6]
+	mi := &file_hizov1_access_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -560,7 +646,7 @@ func (x *CheckPipelineResponse_Consumer) String() string {
 func (*CheckPipelineResponse_Consumer) ProtoMessage() {}
 
 func (x *CheckPipelineResponse_Consumer) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_access_proto_msgTypes[6]
+	mi := &file_hizov1_access_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -642,7 +728,7 @@ type CheckPipelineResponse_Run struct {
 
 func (x *CheckPipelineResponse_Run) Reset() {
 	*x = CheckPipelineResponse_Run{}
-	mi := &file_hizov1_access_proto_msgTypes[7]
+	mi := &file_hizov1_access_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -654,7 +740,7 @@ func (x *CheckPipelineResponse_Run) String() string {
 func (*CheckPipelineResponse_Run) ProtoMessage() {}
 
 func (x *CheckPipelineResponse_Run) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_access_proto_msgTypes[7]
+	mi := &file_hizov1_access_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -716,17 +802,25 @@ var File_hizov1_access_proto protoreflect.FileDescriptor
 
 const file_hizov1_access_proto_rawDesc = "" +
 	"\n" +
-	"\x13hizov1/access.proto\x12\ahizo.v1\"\x81\x01\n" +
+	"\x13hizov1/access.proto\x12\ahizo.v1\"\xa6\x01\n" +
 	"\rWhoCanRequest\x12\x1a\n" +
 	"\bresource\x18\x01 \x01(\tR\bresource\x12\x16\n" +
 	"\x06action\x18\x02 \x01(\tR\x06action\x12\x1d\n" +
 	"\n" +
 	"draft_name\x18\x03 \x01(\tR\tdraftName\x12\x1d\n" +
 	"\n" +
-	"draft_text\x18\x04 \x01(\tR\tdraftText\"U\n" +
+	"draft_text\x18\x04 \x01(\tR\tdraftText\x12\x19\n" +
+	"\x05after\x18\x05 \x01(\tH\x00R\x05after\x88\x01\x01B\b\n" +
+	"\x06_after\"\x86\x02\n" +
 	"\x0eWhoCanResponse\x12)\n" +
 	"\x05paths\x18\x01 \x03(\v2\x13.hizo.v1.AccessPathR\x05paths\x12\x18\n" +
-	"\aomitted\x18\x02 \x01(\rR\aomitted\"\x86\x02\n" +
+	"\aomitted\x18\x02 \x01(\rR\aomitted\x128\n" +
+	"\asecrets\x18\x03 \x03(\v2\x1e.hizo.v1.WhoCanResponse.SecretR\asecrets\x12\x12\n" +
+	"\x04next\x18\x04 \x01(\tR\x04next\x1aa\n" +
+	"\x06Secret\x12\x12\n" +
+	"\x04path\x18\x01 \x01(\tR\x04path\x12)\n" +
+	"\x05paths\x18\x02 \x03(\v2\x13.hizo.v1.AccessPathR\x05paths\x12\x18\n" +
+	"\aomitted\x18\x03 \x01(\rR\aomitted\"\x86\x02\n" +
 	"\n" +
 	"AccessPath\x12\x1c\n" +
 	"\tprincipal\x18\x01 \x01(\tR\tprincipal\x12\x16\n" +
@@ -791,28 +885,31 @@ func file_hizov1_access_proto_rawDescGZIP() []byte {
 	return file_hizov1_access_proto_rawDescData
 }
 
-var file_hizov1_access_proto_msgTypes = make([]protoimpl.MessageInfo, 8)
+var file_hizov1_access_proto_msgTypes = make([]protoimpl.MessageInfo, 9)
 var file_hizov1_access_proto_goTypes = []any{
 	(*WhoCanRequest)(nil),                  // 0: hizo.v1.WhoCanRequest
 	(*WhoCanResponse)(nil),                 // 1: hizo.v1.WhoCanResponse
 	(*AccessPath)(nil),                     // 2: hizo.v1.AccessPath
 	(*CheckPipelineRequest)(nil),           // 3: hizo.v1.CheckPipelineRequest
 	(*CheckPipelineResponse)(nil),          // 4: hizo.v1.CheckPipelineResponse
-	(*CheckPipelineResponse_Variable)(nil), // 5: hizo.v1.CheckPipelineResponse.Variable
-	(*CheckPipelineResponse_Consumer)(nil), // 6: hizo.v1.CheckPipelineResponse.Consumer
-	(*CheckPipelineResponse_Run)(nil),      // 7: hizo.v1.CheckPipelineResponse.Run
+	(*WhoCanResponse_Secret)(nil),          // 5: hizo.v1.WhoCanResponse.Secret
+	(*CheckPipelineResponse_Variable)(nil), // 6: hizo.v1.CheckPipelineResponse.Variable
+	(*CheckPipelineResponse_Consumer)(nil), // 7: hizo.v1.CheckPipelineResponse.Consumer
+	(*CheckPipelineResponse_Run)(nil),      // 8: hizo.v1.CheckPipelineResponse.Run
 }
 var file_hizov1_access_proto_depIdxs = []int32{
 	2, // 0: hizo.v1.WhoCanResponse.paths:type_name -> hizo.v1.AccessPath
-	5, // 1: hizo.v1.CheckPipelineResponse.variables:type_name -> hizo.v1.CheckPipelineResponse.Variable
-	6, // 2: hizo.v1.CheckPipelineResponse.consumers:type_name -> hizo.v1.CheckPipelineResponse.Consumer
-	7, // 3: hizo.v1.CheckPipelineResponse.runs:type_name -> hizo.v1.CheckPipelineResponse.Run
-	7, // 4: hizo.v1.CheckPipelineResponse.denials:type_name -> hizo.v1.CheckPipelineResponse.Run
-	5, // [5:5] is the sub-list for method output_type
-	5, // [5:5] is the sub-list for method input_type
-	5, // [5:5] is the sub-list for extension type_name
-	5, // [5:5] is the sub-list for extension extendee
-	0, // [0:5] is the sub-list for field type_name
+	5, // 1: hizo.v1.WhoCanResponse.secrets:type_name -> hizo.v1.WhoCanResponse.Secret
+	6, // 2: hizo.v1.CheckPipelineResponse.variables:type_name -> hizo.v1.CheckPipelineResponse.Variable
+	7, // 3: hizo.v1.CheckPipelineResponse.consumers:type_name -> hizo.v1.CheckPipelineResponse.Consumer
+	8, // 4: hizo.v1.CheckPipelineResponse.runs:type_name -> hizo.v1.CheckPipelineResponse.Run
+	8, // 5: hizo.v1.CheckPipelineResponse.denials:type_name -> hizo.v1.CheckPipelineResponse.Run
+	2, // 6: hizo.v1.WhoCanResponse.Secret.paths:type_name -> hizo.v1.AccessPath
+	7, // [7:7] is the sub-list for method output_type
+	7, // [7:7] is the sub-list for method input_type
+	7, // [7:7] is the sub-list for extension type_name
+	7, // [7:7] is the sub-list for extension extendee
+	0, // [0:7] is the sub-list for field type_name
 }
 
 func init() { file_hizov1_access_proto_init() }
@@ -820,13 +917,14 @@ func file_hizov1_access_proto_init() {
 	if File_hizov1_access_proto != nil {
 		return
 	}
+	file_hizov1_access_proto_msgTypes[0].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_hizov1_access_proto_rawDesc), len(file_hizov1_access_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   8,
+			NumMessages:   9,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

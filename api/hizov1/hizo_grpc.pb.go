@@ -2238,7 +2238,7 @@ type PolicyServiceClient interface {
 	// Explain reports which policies decide a request, and what is missing for it to be allowed.
 	Explain(ctx context.Context, in *ExplainRequest, opts ...grpc.CallOption) (*ExplainResponse, error)
 	// Who lists the principals that can access the value of a secret, and what gives them access. It
-	// can also show what a draft policy would change. It requires the SecurityEngineer role.
+	// can also show what a draft policy would change. It requires the SecurityEngineer or Auditor role.
 	Who(ctx context.Context, in *WhoCanRequest, opts ...grpc.CallOption) (*WhoCanResponse, error)
 	// GetPermissions returns the caller's permissions on the given vaults and secrets. These do not
 	// need to exist.
@@ -2338,7 +2338,7 @@ type PolicyServiceServer interface {
 	// Explain reports which policies decide a request, and what is missing for it to be allowed.
 	Explain(context.Context, *ExplainRequest) (*ExplainResponse, error)
 	// Who lists the principals that can access the value of a secret, and what gives them access. It
-	// can also show what a draft policy would change. It requires the SecurityEngineer role.
+	// can also show what a draft policy would change. It requires the SecurityEngineer or Auditor role.
 	Who(context.Context, *WhoCanRequest) (*WhoCanResponse, error)
 	// GetPermissions returns the caller's permissions on the given vaults and secrets. These do not
 	// need to exist.

@@ -191,6 +191,7 @@ var vaultRows = []row{
 	{method: "PolicyService/Explain", request: `principal:"user/guest" action:"reveal" resource:"$v/db#password"`,
 		auditor: true},
 	{method: "PolicyService/Who", request: `resource:"$v/db#password"`, auditor: true},
+	{method: "PolicyService/Who", request: `resource:"$v/"`, auditor: true},
 	{method: "PolicyService/GetPermissions", request: `resources:["$v", "$v/db"]`, auditor: true},
 	{method: "AuditService/Who", request: `resource:"$v/db" limit:1`, auditor: true,
 		keep: "releases=continuation Before=next_before"},

@@ -23,12 +23,21 @@ import (
 // unnamedDraft is the default name of a draft policy, used if the request does not name the draft.
 const unnamedDraft = "draft"
 
+// whoBudget limits the CPU time of one page of Who. It counts the principals and pipeline variables
+// that are examined, summed over the page's secrets.
+const whoBudget = 50_000
+
 // Who lists the principals that can access a secret's value. It requires the policy.explain
 // permission in the secret's vault. Jobs of other teams are not listed individually. The response
-// shows only the vault share that gives them access.
+// shows only the vault share that gives them access. For VAULT/, it returns one page of the
+// vault's secrets, each with its principals.
 func (s *Service) Who(ctx context.Context, req *hizov1.WhoCanRequest) (*hizov1.WhoCanResponse, error) {
 	resource, field, _ := strings.Cut(strings.TrimPrefix(req.GetResource(), name.Scheme), "#")
 	of, err := name.ParseResource(resource)
+	if vault, path, ok := strings.Cut(req.GetResource(), "/"); ok && path == "" {
+		of = name.Resource{Vault: vault}
+		_, err = name.Vault(vault)
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -67,34 +76,61 @@ func (s *Service) Who(ctx context.Context, req *hizov1.WhoCanRequest) (*hizov1.W
 		if err != nil {
 			return nil, err
 		}
-		w := whoQuery{Attempt: a, of: of, asked: policy.Action(req.GetAction())}
-		paths := w.findShares(field, visible)
-		w.findRoutes(field)
-		for _, principal := range w.candidates() {
-			who, enabled, err := a.Lookup(principal)
-			if err := cmp.Or(err, ctx.Err(), w.err); err != nil {
-				return nil, err
+		work := 0
+		who := func(of name.Resource) (paths []*hizov1.AccessPath, omitted uint32, err error) {
+			w := whoQuery{Attempt: a, of: of, asked: policy.Action(req.GetAction())}
+			paths = w.findShares(field, visible)
+			w.findRoutes(field)
+			for _, principal := range w.candidates() {
+				who, enabled, err := a.Lookup(principal)
+				if err := cmp.Or(err, ctx.Err(), w.err); err != nil {
+					return nil, 0, err
+				}
+				if w.work++; !enabled {
+					continue
+				}
+				own := w.pathsOf(now, who)
+				if draft != nil {
+					own = comparePaths(own, w.pathsOf(draft, who), draftName)
+				}
+				paths = append(paths, own...)
 			}
-			if !enabled {
-				continue
-			}
-			own := w.pathsOf(now, who)
-			if draft != nil {
-				own = comparePaths(own, w.pathsOf(draft, who), draftName)
-			}
-			paths = append(paths, own...)
+			work += w.work
+			paths, omitted = request.MostUrgent(s.limits, paths, func(p *hizov1.AccessPath) bool {
+				return p.Change != ""
+			})
+			return paths, omitted, w.err
 		}
 		out := &hizov1.WhoCanResponse{}
-		out.Paths, out.Omitted = request.MostUrgent(s.limits, paths, func(p *hizov1.AccessPath) bool {
-			return p.Change != ""
-		})
-		return out, w.err
+		if of.Path != "" {
+			out.Paths, out.Omitted, err = who(of)
+			return out, err
+		}
+		page, last := s.limits.NewPage(s.limits.ListPage), ""
+		for _, secret := range a.Store.Secrets(of.Vault, "", req.GetAfter(), s.limits.ListPage+1) {
+			item := &hizov1.WhoCanResponse_Secret{Path: secret.Path}
+			if item.Paths, item.Omitted, err = who(name.Resource{Vault: of.Vault, Path: secret.Path}); err != nil {
+				return nil, err
+			}
+			if !page.Add(proto.Size(item)) || work > whoBudget && last != "" {
+				out.Next = last
+				break
+			}
+			out.Secrets, last = append(out.Secrets, item), secret.Path
+		}
+		return out, nil
 	})
 }
 
 // checkSpelling returns an error if the secret or field does not exist. Without this check, a typo
 // would produce a misleadingly short list of principals.
 func checkSpelling(a *gate.Attempt, of name.Resource, field string) error {
+	if of.Path == "" {
+		if _, ok := a.Store.Vault(of.Vault); !ok {
+			return apierror.NotFound("vault %s not found: check its spelling", of.Vault)
+		}
+		return nil
+	}
 	if _, ok := a.Store.Secret(of.Vault, of.Path); !ok {
 		return apierror.NotFound("secret %s not found: check its spelling", of)
 	}
@@ -155,13 +191,14 @@ func policiesExcept(store *fsm.Store, n string) (sources []policy.Source) {
 	return sources
 }
 
-// whoQuery holds the state of one Who call.
+// whoQuery holds the state of a Who call for one secret.
 type whoQuery struct {
 	*gate.Attempt
 	of     name.Resource
 	asked  policy.Action // if set, the only action to consider
 	vaults gate.Vaults   // the vaults whose jobs might get the secret, and that the caller may see
 	routes []accessRoute
+	work   int // see whoBudget
 	err    error
 }
 
@@ -254,6 +291,7 @@ func (w *whoQuery) pipelinePaths(matches func(reference string) bool) map[string
 	paths := map[string][]*hizov1.AccessPath{}
 	for _, p := range gate.InVaults(w.vaults, "", w.Store.PipelinesAfter) {
 		path := &hizov1.AccessPath{Kind: "pipeline", Name: p.Vault + "/" + p.Name}
+		w.work += len(p.Variables)
 		for _, v := range p.Variables {
 			refs := slices.DeleteFunc(name.References(v.Reference), func(text string) bool { return !matches(text) })
 			if len(refs) == 0 {
