@@ -199,6 +199,7 @@ var examples = []struct {
 	{"audit checker", []string{"hizo audit checker -o checker.html"}},
 	{"audit export", []string{"hizo audit export -o log.jsonl"}},
 	{"audit verify", []string{"hizo audit verify --trust init/trust log.jsonl"}},
+	{"audit report", []string{"hizo audit report ml --since 90d --trust init/trust -o report.html -o report.csv"}},
 	{"audit prove", []string{"hizo audit prove 1"}},
 	{"audit sink test", []string{
 		"hizo audit sink test siem --kind https --option url=$SIEM_URL --option ca=@siem-ca.pem " +

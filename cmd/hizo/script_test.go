@@ -194,6 +194,11 @@ func connectScript(c *apitest.Cluster, env *testscript.Env) error {
 	policy := `permit (principal == Hizo::Workload::"` + name +
 		`/train", action == Hizo::Action::"inject", resource in Hizo::Vault::"` + name + `");
 `
+	if name == "report" {
+		if err := writeFiles(env, map[string]string{"auditor": c.User("reporter", "Auditor").Token}); err != nil {
+			return err
+		}
+	}
 	return errors.Join(connectEngineer(c, env),
 		writeFiles(env, map[string]string{"workload": c.Workload(name+"/train", "").Token, "train.cedar": policy}))
 }

@@ -1,5 +1,5 @@
 // Package rotations starts rotations for `hizo rotation run` and `hizo audit what --rotate`, and
-// describes who received the old value.
+// describes their schedules and who received the old value.
 package rotations
 
 import (

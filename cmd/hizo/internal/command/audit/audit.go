@@ -20,6 +20,7 @@ type Cmd struct {
 	Export exportCmd `cmd:"" help:"Export the audit log for offline verification."`
 	Prove  proveCmd  `cmd:"" help:"Prove that a record is in the log."`
 	Verify verifyCmd `cmd:"" help:"Verify an export offline, or the live log."`
+	Report reportCmd `cmd:"" help:"Write a report on a vault for an auditor. The default period is 90 days."`
 
 	Checker    checkerCmd    `cmd:"" help:"Write an HTML page that verifies the proof of a record offline."`
 	Checkpoint checkpointCmd `cmd:"" help:"Write the newest checkpoint. Store it outside the cluster to detect removed records later."`

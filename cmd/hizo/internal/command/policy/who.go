@@ -18,6 +18,9 @@ type whoCmd struct {
 }
 
 func (c *whoCmd) Run(s *cli.Session, cl *client.Client) error {
+	if vault, path, ok := strings.Cut(c.Secret, "/"); ok && path == "" && vault != "" {
+		return cli.UsageError(errors.New("name one secret: `hizo audit report VAULT` covers a whole vault"))
+	}
 	req := &hizov1.WhoCanRequest{Resource: c.Secret, Action: c.Action, DraftName: c.Without}
 	if c.With != "" {
 		var err error

@@ -98,34 +98,6 @@ func showRotation(s *cli.Session, r *hizov1.Rotation, err error) error {
 	return s.ShowResult(r, err, rotationTable(r))
 }
 
-// formatDuration formats a number of seconds as a duration without trailing zero units, such as 24h
-// instead of 24h0m0s.
-func formatDuration(seconds int64) string {
-	text := cli.FormatSeconds(seconds)
-	if strings.HasSuffix(text, "m0s") {
-		text = strings.TrimSuffix(text, "0s")
-	}
-	if strings.HasSuffix(text, "h0m") {
-		text = strings.TrimSuffix(text, "0m")
-	}
-	return text
-}
-
-// formatSchedule formats the schedule of a rotation.
-func formatSchedule(r *hizov1.Rotation) string {
-	text := "every " + formatDuration(r.GetEverySeconds())
-	if r.GetCron() != "" {
-		text = r.GetCron()
-	}
-	if r.GetZone() != "" {
-		text += " " + r.GetZone()
-	}
-	if r.GetWindow() != "" {
-		text += ", in " + r.GetWindow()
-	}
-	return text
-}
-
 // formatNextRun formats when a rotation starts next.
 func formatNextRun(r *hizov1.Rotation) string {
 	if r.GetPaused() {
@@ -149,7 +121,7 @@ func rotationTable(r *hizov1.Rotation) cli.Table {
 		}
 		t.Add("  "+option, value)
 	}
-	t.Add("when", formatSchedule(r))
+	t.Add("when", rotations.FormatSchedule(r))
 	t.Add("old value", formatRetirement(r))
 	t.Add("set by", r.GetBy())
 	t.Add("next run", formatNextRun(r))
@@ -204,16 +176,17 @@ func rotationTable(r *hizov1.Rotation) cli.Table {
 
 // formatRetirement describes when the old value of a rotation expires.
 func formatRetirement(r *hizov1.Rotation) string {
-	text := "valid for " + formatDuration(r.GetGraceSeconds())
+	text := "valid for " + rotations.FormatDuration(r.GetGraceSeconds())
 	if r.GetOneValue() {
 		text = "expires when the new one is set, because the account holds one value"
 		if r.GetGraceSeconds() == 0 && !r.GetWaitForConsumers() && !r.GetRevokeIssued() {
 			return text
 		}
-		text += "; the rotation stays open for " + formatDuration(r.GetGraceSeconds())
+		text += "; the rotation stays open for " + rotations.FormatDuration(r.GetGraceSeconds())
 	}
 	if r.GetWaitForConsumers() {
-		text += fmt.Sprintf(" and until its consumers have moved, %s at most", formatDuration(r.GetDeadlineSeconds()))
+		text += fmt.Sprintf(" and until its consumers have moved, %s at most",
+			rotations.FormatDuration(r.GetDeadlineSeconds()))
 	}
 	if r.GetRevokeIssued() {
 		text += "; then its leases and its consumers' tokens are revoked"
@@ -233,7 +206,7 @@ func (c *listCmd) Run(s *cli.Session, cl *client.Client) error {
 		if failure == "" && r.GetDryRunFailure() != "" {
 			failure = "dry run: " + r.GetDryRunFailure()
 		}
-		t.Add(r.GetVault()+"/"+r.GetPath(), r.GetTarget(), formatSchedule(r), formatNextRun(r), r.GetStage(),
+		t.Add(r.GetVault()+"/"+r.GetPath(), r.GetTarget(), rotations.FormatSchedule(r), formatNextRun(r), r.GetStage(),
 			cli.OrDash(failure))
 	}
 	return s.ShowResult(l, err, t)

@@ -1,0 +1,324 @@
+package report
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/hizo/hizo/api/client"
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/cluster/audit"
+	"github.com/hizo/hizo/cmd/hizo/internal/cli"
+	"github.com/hizo/hizo/cmd/hizo/internal/rotations"
+)
+
+const (
+	day           = 24 * time.Hour
+	defaultPeriod = 90 * day
+	maxAgeDays    = 90 // an older secret without a rotation is an exception
+)
+
+// Request selects what to report on.
+type Request struct {
+	Vault string
+	cli.TimeRange
+	// Verify verifies the cluster's audit log. It returns a *VerifyFailure if the log is invalid.
+	Verify func() (audit.Report, error)
+}
+
+// VerifyFailure means that the audit log was read and is invalid.
+type VerifyFailure struct{ Err error }
+
+func (e *VerifyFailure) Error() string { return "NOT VERIFIED: " + e.Err.Error() }
+
+type collector struct {
+	*Report
+	ctx     context.Context
+	cl      *client.Client
+	req     Request
+	secrets []*hizov1.ListSecretsResponse_Item
+}
+
+// Collect makes a report, using only paginated calls. It fails if the caller cannot list the vault's
+// secrets. Any other failure is recorded in the section that it affects.
+func Collect(ctx context.Context, cl *client.Client, req Request) (*Report, error) {
+	me, err := cl.Auth().WhoAmI(ctx, &hizov1.WhoAmIRequest{})
+	if err != nil {
+		return nil, err
+	}
+	now := time.Now().UTC()
+	c := &collector{ctx: ctx, cl: cl, req: req, Report: &Report{
+		Vault: req.Vault, Cluster: me.GetClusterId(), Until: now, Created: now, By: me.GetPrincipal(),
+	}}
+	if req.Until != 0 && int64(req.Until) < now.UnixMilli() {
+		c.Until = time.UnixMilli(int64(req.Until)).UTC()
+	}
+	c.Since = time.UnixMilli(cmp.Or(int64(req.Since), c.Until.Add(-defaultPeriod).UnixMilli())).UTC()
+	if !c.Since.Before(c.Until) {
+		return nil, cli.UsageError(errors.New("the period is empty: --since must be in the past, and before --until"))
+	}
+	for list := (&hizov1.ListSecretsRequest{Vault: req.Vault}); ; {
+		page, err := cl.Secrets().List(ctx, list)
+		if err != nil {
+			return nil, err
+		}
+		if c.secrets = append(c.secrets, page.GetItems()...); !page.GetMore() {
+			break
+		}
+		list.After = c.secrets[len(c.secrets)-1].GetPath()
+	}
+	c.ages()
+	c.rights()
+	c.usage()
+	c.verification()
+	members, err := cl.Cluster().Members(ctx, &hizov1.MembersRequest{})
+	c.seals(members, err)
+	c.backups(members, err)
+	for _, s := range c.Sections {
+		slices.SortStableFunc(s.Rows, func(a, b Row) int {
+			return min(len(b.text(exception)), 1) - min(len(a.text(exception)), 1)
+		})
+	}
+	return c.Report, ctx.Err()
+}
+
+func (c *collector) section(id, title, columns, about string) *Section {
+	s := &Section{
+		ID: id, Title: title, About: about, Status: Complete,
+		Gaps: []string{}, Columns: strings.Fields(columns), Rows: []Row{},
+	}
+	c.Sections = append(c.Sections, s)
+	return s
+}
+
+func (c *collector) ages() {
+	s := c.section("ages", "Age and rotation", "secret exception age_days created rotation next_rotation",
+		fmt.Sprintf("As of today. The age is that of the secret's newest version, so a field that this version left "+
+			"unchanged is older. Exceptions are rotations that fail, are overdue or are paused, and secrets older "+
+			"than %d days that have no rotation.", maxAgeDays))
+	list, err := c.cl.Rotations().List(c.ctx, &hizov1.ListRotationsRequest{Vault: c.Vault})
+	if err != nil {
+		s.fail(err)
+		return
+	}
+	rotationOf := map[string]*hizov1.Rotation{}
+	for _, r := range list.GetRotations() {
+		rotationOf[r.GetPath()] = r
+	}
+	limits := []int{30, 90, 365}
+	s.chart = chart{"Secrets by age", []bar{
+		{label: "up to 30 days"}, {label: "31 to 90 days"}, {label: "91 to 365 days"}, {label: "over 365 days"},
+	}}
+	oldestFirst := slices.SortedStableFunc(slices.Values(c.secrets), func(a, b *hizov1.ListSecretsResponse_Item) int {
+		return cmp.Compare(a.GetUpdatedUnix(), b.GetUpdatedUnix())
+	})
+	for _, secret := range oldestFirst {
+		name, r := c.Vault+"/"+secret.GetPath(), rotationOf[secret.GetPath()]
+		if secret.GetUpdatedUnix() == 0 {
+			s.add(name, "has no version")
+			continue
+		}
+		age := max(0, int(c.Created.Sub(time.Unix(secret.GetUpdatedUnix(), 0))/day))
+		bucket, _ := slices.BinarySearch(limits, age)
+		s.chart.bars[bucket].value++
+		schedule, next := "none", ""
+		if r != nil {
+			schedule = r.GetTarget() + ", " + rotations.FormatSchedule(r)
+		}
+		if r.GetNextRunUnix() != 0 && !r.GetPaused() {
+			next = cli.FormatTime(r.GetNextRunUnix())
+		}
+		s.add(name, ageException(age, r), age, cli.FormatTime(secret.GetUpdatedUnix()), schedule, next)
+	}
+	s.Summary = fmt.Sprintf("%s, %d with a rotation.", count(len(c.secrets), "secret"), len(rotationOf))
+}
+
+// ageException describes what needs attention about a secret, or returns "". The rotation may be nil.
+func ageException(ageDays int, r *hizov1.Rotation) string {
+	switch {
+	case r.GetFailure() != "":
+		return "rotation failed: " + r.GetFailure()
+	case r.GetPaused():
+		return "rotation is paused"
+	case r.GetOverdue():
+		return "rotation is overdue"
+	case r.GetDryRunFailure() != "":
+		return "rotation's dry run failed: " + r.GetDryRunFailure()
+	case r == nil && ageDays > maxAgeDays:
+		return fmt.Sprintf("older than %d days, no rotation", maxAgeDays)
+	}
+	return ""
+}
+
+func (c *collector) rights() {
+	s := c.section("rights", "Who can access", "secret principal action through conditions",
+		"These are today's rights, not those of the period. "+c.Vault+"/* stands for every secret in the vault. "+
+			"SecurityEngineers can grant further rights. The single sign-on provider knows the members of a group, "+
+			"and a share extends to the other vault's SecurityEngineers and the jobs that they choose.")
+	who, err := c.cl.Policies().Who(c.ctx, &hizov1.WhoCanRequest{Resource: c.Vault + "/"})
+	if err != nil {
+		s.fail(err)
+		return
+	}
+	type right struct{ principal, action, through, conditions string }
+	rightOf := func(p *hizov1.AccessPath) right {
+		return right{p.GetPrincipal(), p.GetAction(), p.GetKind() + " " + p.GetName(), strings.Join(p.GetDependsOn(), ", ")}
+	}
+	rights, secretsWith, reach := map[string][]right{}, map[right]int{}, map[string]int{}
+	truncated := 0
+	for _, secret := range who.GetSecrets() {
+		seen, principals := map[right]bool{}, map[string]bool{}
+		for _, p := range secret.GetPaths() {
+			if r := rightOf(p); !seen[r] {
+				seen[r], principals[r.principal] = true, true
+				rights[secret.GetPath()] = append(rights[secret.GetPath()], r)
+				secretsWith[r]++
+			}
+		}
+		for p := range principals {
+			reach[p]++
+		}
+		if secret.GetOmitted() > 0 {
+			truncated++
+		}
+	}
+	all := len(who.GetSecrets())
+	if all > 1 {
+		for _, r := range rights[who.GetSecrets()[0].GetPath()] {
+			if secretsWith[r] == all {
+				s.add(c.Vault+"/*", r.principal, r.action, r.through, r.conditions)
+			}
+		}
+	}
+	for _, secret := range who.GetSecrets() {
+		name := c.Vault + "/" + secret.GetPath()
+		for _, r := range rights[secret.GetPath()] {
+			if all == 1 || secretsWith[r] < all {
+				s.add(name, r.principal, r.action, r.through, r.conditions)
+			}
+		}
+		if n := secret.GetOmitted(); n > 0 {
+			s.add(name, fmt.Sprintf("and %d more", n))
+		}
+	}
+	if truncated > 0 {
+		s.gap("The list is truncated for %s. `hizo policy who --action` lists one action at a time.",
+			count(truncated, "secret"))
+	}
+	s.Summary = atLeast(s, count(len(reach), "principal")+" with access to the vault's secrets today.")
+	s.chart = topChart("Secrets that each principal can access", reach)
+}
+
+// atLeast qualifies a summary that starts with a number, if the section has gaps.
+func atLeast(s *Section, summary string) string {
+	if s.Status != Complete {
+		return "At least " + summary
+	}
+	return summary
+}
+
+// topChart returns a chart of the ten largest values.
+func topChart(title string, values map[string]int) chart {
+	const most = 10
+	var bars []bar
+	for _, label := range slices.Sorted(maps.Keys(values)) {
+		bars = append(bars, bar{label, values[label]})
+	}
+	slices.SortStableFunc(bars, func(a, b bar) int { return cmp.Compare(b.value, a.value) })
+	if len(bars) > most {
+		return chart{fmt.Sprintf("%s (top %d of %d)", title, most, len(bars)), bars[:most]}
+	}
+	return chart{title, bars}
+}
+
+func (c *collector) verification() {
+	s := c.section("verification", "Audit log verification", "item value exception",
+		"The client checked the cluster's whole retained log against the trust file, up to the newest signed "+
+			"checkpoint. Later records are not signed yet. Only a checkpoint stored outside the cluster shows "+
+			"whether the log was rolled back.")
+	r, err := c.req.Verify()
+	if failure, ok := errors.AsType[*VerifyFailure](err); ok {
+		c.Invalid, s.Summary = failure, "NOT VERIFIED. Do not rely on the sections about the period."
+		s.add("result", "NOT VERIFIED", failure.Err.Error())
+		return
+	} else if err != nil {
+		s.fail(err)
+		return
+	}
+	if r.First > 0 && (r.Records == 0 || r.FirstTime >= c.Since.UnixMilli()) {
+		s.gap("Records before number %d are beyond retention. `hizo audit verify DIRECTORY` verifies the archive.",
+			r.First)
+	}
+	few := ""
+	if len(r.State.Signers) < 3 {
+		few = "fewer than 3 nodes sign the log"
+	}
+	s.add("first record", fmt.Sprintf("number %d, %s", r.First, formatMilli(r.FirstTime)))
+	s.add("newest checkpoint", fmt.Sprintf("%d records, %s", r.State.Size, formatMilli(r.State.Time)))
+	s.add("nodes that can sign", len(r.State.Signers), few)
+	s.Summary = fmt.Sprintf("%s verified, up to %s.", count(int(r.Records), "record"), formatMilli(r.State.Time))
+}
+
+func (c *collector) seals(members *hizov1.MembersResponse, err error) {
+	s := c.section("seals", "Node seals", "node seal exception",
+		"As of today. The seal protects a node's key. For pkcs11 and tpm, this report cannot tell hardware from an "+
+			"emulator such as SoftHSM.")
+	if err != nil {
+		s.fail(err)
+		return
+	}
+	kinds := map[string]int{}
+	for _, m := range members.GetMembers() {
+		kind := cmp.Or(m.GetSealKind(), "unknown")
+		kinds[kind]++
+		s.add(m.GetId(), kind, map[string]string{
+			"software": "the key is not protected by hardware", "unknown": "the node has reported no seal",
+		}[kind])
+	}
+	var parts []string
+	for _, kind := range slices.Sorted(maps.Keys(kinds)) {
+		parts = append(parts, fmt.Sprint(kinds[kind], " ", kind))
+	}
+	s.Summary = count(len(s.Rows), "node") + ": " + strings.Join(parts, ", ") + "."
+}
+
+func (c *collector) backups(members *hizov1.MembersResponse, membersErr error) {
+	s := c.section("backups", "Backups", "backup created bytes exception",
+		"Backups of the whole cluster that were made in the period and are still in the leader's destination. "+
+			"The list comes from the files' headers. It does not show that a restore was tested.")
+	list, err := c.cl.Backups().ListBackups(c.ctx, &hizov1.ListBackupsRequest{})
+	if e, ok := errors.AsType[*client.Error](err); ok && e.Reason == hizov1.ReasonInvalid {
+		s.Summary = "No backup destination is configured."
+		s.add("", "", "", err.Error())
+		return
+	} else if err != nil {
+		s.fail(err)
+		return
+	}
+	n := 0
+	for _, b := range list.GetBackups() {
+		if at := time.UnixMilli(b.GetCreatedUnixMs()); b.GetProblem() != "" {
+			s.add(b.GetName(), "", b.GetSize(), b.GetProblem())
+		} else if !at.Before(c.Since) && at.Before(c.Until) {
+			n++
+			s.add(b.GetName(), formatTime(at), b.GetSize())
+		}
+	}
+	if n == 0 {
+		s.add("", "", "", "the destination has no backup from the period")
+	}
+	s.Summary = count(n, "backup") + " from the period."
+	switch verified := members.GetVerifiedBackupUnix(); {
+	case membersErr != nil:
+		s.gap("The time of the newest verified backup could not be read: %v", membersErr)
+	case verified == 0:
+		s.add("", "", "", "no backup has been read back and verified")
+	default:
+		s.Summary += " The newest verified backup is of " + cli.FormatTime(verified) + "."
+	}
+}
