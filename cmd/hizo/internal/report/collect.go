@@ -42,6 +42,7 @@ type collector struct {
 	cl      *client.Client
 	req     Request
 	secrets []*hizov1.ListSecretsResponse_Item
+	fromLog []*Section // the sections that were filled from audit records
 }
 
 // Collect makes a report, using only paginated calls. It fails if the caller cannot list the vault's
@@ -167,7 +168,9 @@ func (c *collector) rights() {
 	}
 	type right struct{ principal, action, through, conditions string }
 	rightOf := func(p *hizov1.AccessPath) right {
-		return right{p.GetPrincipal(), p.GetAction(), p.GetKind() + " " + p.GetName(), strings.Join(p.GetDependsOn(), ", ")}
+		return right{
+			p.GetPrincipal(), p.GetAction(), p.GetKind() + " " + p.GetName(), strings.Join(p.GetDependsOn(), ", "),
+		}
 	}
 	rights, secretsWith, reach := map[string][]right{}, map[right]int{}, map[string]int{}
 	truncated := 0
@@ -245,6 +248,9 @@ func (c *collector) verification() {
 	if failure, ok := errors.AsType[*VerifyFailure](err); ok {
 		c.Invalid, s.Summary = failure, "NOT VERIFIED. Do not rely on the sections about the period."
 		s.add("result", "NOT VERIFIED", failure.Err.Error())
+		for _, section := range c.fromLog {
+			section.gap("The audit log failed verification, so records may be missing or changed.")
+		}
 		return
 	} else if err != nil {
 		s.fail(err)

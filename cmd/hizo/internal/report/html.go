@@ -14,6 +14,9 @@ import (
 //go:embed style.css
 var style string
 
+// headings turns a column name into a heading.
+var headings = strings.NewReplacer("_days", " (days)", "_", " ")
+
 // page builds HTML. Package html/template would add to the size and start-up time of every command.
 type page struct{ bytes.Buffer }
 
@@ -22,7 +25,7 @@ func (p *page) printf(markup string, args ...any) {
 	for i, arg := range args {
 		args[i] = html.EscapeString(cli.Printable(fmt.Sprint(arg)))
 	}
-	fmt.Fprintf(p, markup+"\n", args...)
+	fmt.Fprintf(p, markup, args...)
 }
 
 // HTML returns the report as a page without scripts or external resources.
@@ -55,7 +58,11 @@ secret values, and it is not signed. Rights, ages and seals are those of today, 
 		if s.Status != Unavailable {
 			p.printf(`<p>%s</p>`, s.Summary)
 		}
-		p.printf(`<p class="about">%s</p>`, s.About)
+		p.printf(`<p class="about">`)
+		for i, text := range strings.Split(s.About, "`") {
+			p.printf([]string{`%s`, `<code>%s</code>`}[i%2], text)
+		}
+		p.printf(`</p>`)
 		p.chart(s.chart)
 		p.table(s)
 		p.printf(`</section>`)
@@ -98,11 +105,11 @@ func (p *page) table(s *Section) {
 	})
 	p.printf(`<table><thead><tr>`)
 	for _, c := range columns {
-		p.printf(`<th class="%s">%s`, c, strings.ReplaceAll(c, "_", " "))
+		p.printf(`<th class="%s">%s`, c, headings.Replace(c))
 	}
 	p.printf(`</thead><tbody>`)
 	for _, row := range s.Rows {
-		p.WriteString("<tr>")
+		p.WriteString("\n<tr>")
 		for _, c := range columns {
 			p.printf(`<td class="%s">%s`, c, row.text(c))
 		}

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/hizo/hizo/api/apitest"
 	"github.com/hizo/hizo/api/hizov1"
@@ -53,7 +54,9 @@ func TestAuditRecordsDoNotGrowWithSecrets(t *testing.T) {
 
 func TestMissingRecordsNeverLookLikeNoAccess(t *testing.T) {
 	clock := new(clustertest.Clock)
-	c := apitest.Start(t, apitest.Options{Options: clustertest.Options{Nodes: 1, Clock: clock, Development: true}})
+	c := apitest.Start(t, apitest.Options{Options: clustertest.Options{
+		Nodes: 1, Clock: clock, Development: true, CheckpointEvery: 50 * time.Millisecond,
+	}})
 	c.Vault("ml")
 	c.Put("ml", "db", "f", "value")
 	c.PruneLog(t, clock)

@@ -46,14 +46,13 @@ func (t tally) fill(s *Section) (byPrincipal map[string]int, total int) {
 
 // usage adds the sections that come from the period's audit records.
 func (c *collector) usage() {
-	const columns = "secret principal action count first last"
-	access := c.section("access", "Who did access", columns,
+	access := c.section("access", "Who did access", "secret principal action count first last",
 		"Every release of a value in the period, including those of lease roles, encrypted variables and secrets "+
 			"that have since been deleted. A job can keep using a value that it received earlier.")
 	reveals := c.section("reveals", "Reveals", "time secret principal address reason detail record",
 		"Each time that a person revealed or compared a value in the period, newest first. "+
 			"`hizo audit prove RECORD` proves that a record is in the log.")
-	denials := c.section("denials", "Denials", columns,
+	denials := c.section("denials", "Denials", "resource principal action count first last",
 		"Denied requests in the period that name the vault or something in it. Failed logins, and floods of "+
 			"requests that were only counted, name no vault: see `hizo audit search --decision denied`.")
 	released, denied := tally{}, tally{}
@@ -86,9 +85,11 @@ func (c *collector) usage() {
 	if err != nil {
 		return
 	}
+	c.fromLog = []*Section{access, reveals, denials}
 	reveals.Summary = atLeast(reveals, count(len(reveals.Rows), "reveal")+".")
 	who, total := denied.fill(denials)
-	denials.Summary = atLeast(denials, fmt.Sprintf("%s of %s.", count(total, "denial"), count(len(who), "principal")))
+	denials.Summary = atLeast(denials,
+		fmt.Sprintf("%s by %s.", count(total, "denied request"), count(len(who), "principal")))
 	denials.chart = topChart("Denials by principal", who)
 	who, total = released.fill(access)
 	access.Summary = atLeast(access, fmt.Sprintf("%s to %s.", count(total, "release"), count(len(who), "principal")))
@@ -109,7 +110,7 @@ func (c *collector) addUnused(s *Section, released tally) {
 			s.add(name, "(nobody)", "", 0)
 		}
 	}
-	s.Summary += fmt.Sprintf(" Nobody received %d of today's %s.", len(s.Rows)-before, count(len(c.secrets), "secret"))
+	s.Summary += fmt.Sprintf(" Not released: %d of %s.", len(s.Rows)-before, count(len(c.secrets), "secret"))
 }
 
 // search visits the period's matching records. All pages together add one audit record. It returns
