@@ -241,7 +241,7 @@ func topChart(title string, values map[string]int) chart {
 
 func (c *collector) verification() {
 	s := c.section("verification", "Audit log verification", "item value exception",
-		"The client checked the cluster's whole retained log against the trust file, up to the newest signed "+
+		"Verification checks the cluster's retained log against the trust file, up to the newest signed "+
 			"checkpoint. Later records are not signed yet. Only a checkpoint stored outside the cluster shows "+
 			"whether the log was rolled back.")
 	r, err := c.req.Verify()
