@@ -74,7 +74,7 @@ func Collect(ctx context.Context, cl *client.Client, req Request) (*Report, erro
 		list.After = c.secrets[len(c.secrets)-1].GetPath()
 	}
 	c.ages()
-	c.rights()
+	c.permissions()
 	c.usage()
 	c.verification()
 	members, err := cl.Cluster().Members(ctx, &hizov1.MembersRequest{})
@@ -156,30 +156,30 @@ func ageException(ageDays int, r *hizov1.Rotation) string {
 	return ""
 }
 
-func (c *collector) rights() {
-	s := c.section("rights", "Who can access", "secret principal action through conditions",
-		"These are today's rights, not those of the period. "+c.Vault+"/* stands for every secret in the vault. "+
-			"SecurityEngineers can grant further rights. The single sign-on provider knows the members of a group, "+
+func (c *collector) permissions() {
+	s := c.section("permissions", "Who can access", "secret principal action through conditions",
+		"These are today's permissions, not those of the period. "+c.Vault+"/* stands for every secret in the vault. "+
+			"SecurityEngineers can grant further permissions. The single sign-on provider knows the members of a group, "+
 			"and a share extends to the other vault's SecurityEngineers and the jobs that they choose.")
 	who, err := c.cl.Policies().Who(c.ctx, &hizov1.WhoCanRequest{Resource: c.Vault + "/"})
 	if err != nil {
 		s.fail(err)
 		return
 	}
-	type right struct{ principal, action, through, conditions string }
-	rightOf := func(p *hizov1.AccessPath) right {
-		return right{
+	type permission struct{ principal, action, through, conditions string }
+	permissionOf := func(p *hizov1.AccessPath) permission {
+		return permission{
 			p.GetPrincipal(), p.GetAction(), p.GetKind() + " " + p.GetName(), strings.Join(p.GetDependsOn(), ", "),
 		}
 	}
-	rights, secretsWith, reach := map[string][]right{}, map[right]int{}, map[string]int{}
+	permissions, secretsWith, reach := map[string][]permission{}, map[permission]int{}, map[string]int{}
 	truncated := 0
 	for _, secret := range who.GetSecrets() {
-		seen, principals := map[right]bool{}, map[string]bool{}
+		seen, principals := map[permission]bool{}, map[string]bool{}
 		for _, p := range secret.GetPaths() {
-			if r := rightOf(p); !seen[r] {
+			if r := permissionOf(p); !seen[r] {
 				seen[r], principals[r.principal] = true, true
-				rights[secret.GetPath()] = append(rights[secret.GetPath()], r)
+				permissions[secret.GetPath()] = append(permissions[secret.GetPath()], r)
 				secretsWith[r]++
 			}
 		}
@@ -192,7 +192,7 @@ func (c *collector) rights() {
 	}
 	all := len(who.GetSecrets())
 	if all > 1 {
-		for _, r := range rights[who.GetSecrets()[0].GetPath()] {
+		for _, r := range permissions[who.GetSecrets()[0].GetPath()] {
 			if secretsWith[r] == all {
 				s.add(c.Vault+"/*", r.principal, r.action, r.through, r.conditions)
 			}
@@ -200,7 +200,7 @@ func (c *collector) rights() {
 	}
 	for _, secret := range who.GetSecrets() {
 		name := c.Vault + "/" + secret.GetPath()
-		for _, r := range rights[secret.GetPath()] {
+		for _, r := range permissions[secret.GetPath()] {
 			if all == 1 || secretsWith[r] < all {
 				s.add(name, r.principal, r.action, r.through, r.conditions)
 			}

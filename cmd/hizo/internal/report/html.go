@@ -49,7 +49,7 @@ func (r *Report) HTML() ([]byte, error) {
 		p.printf(`<td>%s`, s.Summary)
 	}
 	p.printf(`</tbody></table><p class="about">This report states facts and is not an assessment. It contains no
-secret values, and it is not signed. Rights, ages and seals are those of today, not of the period.</p>`)
+secret values, and it is not signed. Permissions, ages and seals are those of today, not of the period.</p>`)
 	for _, s := range r.Sections {
 		p.printf(`<section id="%s"><h2>%s</h2>`, s.ID, s.Title)
 		for _, gap := range s.Gaps {
