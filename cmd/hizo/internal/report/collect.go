@@ -159,7 +159,7 @@ func ageException(ageDays int, r *hizov1.Rotation) string {
 func (c *collector) permissions() {
 	s := c.section("permissions", "Who can access", "secret principal action through conditions",
 		"These are today's permissions, not those of the period. "+c.Vault+"/* stands for every secret in the vault. "+
-			"SecurityEngineers can grant further permissions. The single sign-on provider knows the members of a group, "+
+			"SecurityEngineers can grant more. The single sign-on provider knows the members of a group, "+
 			"and a share extends to the other vault's SecurityEngineers and the jobs that they choose.")
 	who, err := c.cl.Policies().Who(c.ctx, &hizov1.WhoCanRequest{Resource: c.Vault + "/"})
 	if err != nil {
