@@ -36,7 +36,7 @@ var missingObjects = []struct{ service, methods, request, want string }{
 	{"Secret", "Fields", `"refs":[{"vault":"ml","path":"db"},{"vault":"ml","path":"x"}]`, "secret ml/x"},
 	{"Secret", "Put", `"vault":"x","path":"db","allow_empty":true`, "vault x"},
 	{"Secret", "List", `"vault":"x"`, "vault x"},
-	{"Vault", "Delegate DeleteVault", `"name":"x"`, "vault x"},
+	{"Vault", "Delegate DeleteVault SetMaxAge", `"name":"x"`, "vault x"},
 	{"Vault", "AddShare", `"resource":"ml/db","with":"x"`, "vault x"},
 	{"Vault", "RemoveShare", `"resource":"ml/db","with":"x"`, "share of hizo://ml/db with x"},
 	{"Identity", "CreateWorkload", `"name":"x/train"`, "vault x"},

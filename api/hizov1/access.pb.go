@@ -449,7 +449,10 @@ type CheckPipelineResponse_Variable struct {
 	Why     string `protobuf:"bytes,6,opt,name=why,proto3" json:"why,omitempty"` // human-readable explanation
 	// When the encrypted variable expires or, for a secret that is being rotated, the latest time
 	// at which the old value expires. 0 means unknown.
-	UntilUnix     int64 `protobuf:"varint,7,opt,name=until_unix,json=untilUnix,proto3" json:"until_unix,omitempty"`
+	UntilUnix int64 `protobuf:"varint,7,opt,name=until_unix,json=untilUnix,proto3" json:"until_unix,omitempty"`
+	// Set if a field that the variable uses should be renewed, which never stops a run. See
+	// ListSecretsResponse.Item.due. Empty or one of: expired, old, soon.
+	Due           string `protobuf:"bytes,8,opt,name=due,proto3" json:"due,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -531,6 +534,13 @@ func (x *CheckPipelineResponse_Variable) GetUntilUnix() int64 {
 		return x.UntilUnix
 	}
 	return 0
+}
+
+func (x *CheckPipelineResponse_Variable) GetDue() string {
+	if x != nil {
+		return x.Due
+	}
+	return ""
 }
 
 type CheckPipelineResponse_Consumer struct {
@@ -744,7 +754,7 @@ const file_hizov1_access_proto_rawDesc = "" +
 	"\x14CheckPipelineRequest\x12\x14\n" +
 	"\x05vault\x18\x01 \x01(\tR\x05vault\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1b\n" +
-	"\twith_runs\x18\x03 \x01(\bR\bwithRuns\"\x8e\a\n" +
+	"\twith_runs\x18\x03 \x01(\bR\bwithRuns\"\xa0\a\n" +
 	"\x15CheckPipelineResponse\x12\x18\n" +
 	"\arunners\x18\x01 \x03(\tR\arunners\x12E\n" +
 	"\tvariables\x18\x02 \x03(\v2'.hizo.v1.CheckPipelineResponse.VariableR\tvariables\x12E\n" +
@@ -753,7 +763,7 @@ const file_hizov1_access_proto_rawDesc = "" +
 	"\bwarnings\x18\x05 \x03(\tR\bwarnings\x126\n" +
 	"\x04runs\x18\x06 \x03(\v2\".hizo.v1.CheckPipelineResponse.RunR\x04runs\x12<\n" +
 	"\adenials\x18\a \x03(\v2\".hizo.v1.CheckPipelineResponse.RunR\adenials\x12\x14\n" +
-	"\x05ready\x18\b \x01(\bR\x05ready\x1a\xaf\x01\n" +
+	"\x05ready\x18\b \x01(\bR\x05ready\x1a\xc1\x01\n" +
 	"\bVariable\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x16\n" +
@@ -762,7 +772,8 @@ const file_hizov1_access_proto_rawDesc = "" +
 	"\averdict\x18\x05 \x01(\tR\averdict\x12\x10\n" +
 	"\x03why\x18\x06 \x01(\tR\x03why\x12\x1d\n" +
 	"\n" +
-	"until_unix\x18\a \x01(\x03R\tuntilUnix\x1a\xb7\x01\n" +
+	"until_unix\x18\a \x01(\x03R\tuntilUnix\x12\x10\n" +
+	"\x03due\x18\b \x01(\tR\x03due\x1a\xb7\x01\n" +
 	"\bConsumer\x12\x1c\n" +
 	"\tprincipal\x18\x01 \x01(\tR\tprincipal\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12\x16\n" +

@@ -940,21 +940,74 @@ func (*DeleteVaultResponse) Descriptor() ([]byte, []int) {
 	return file_hizov1_hizo_proto_rawDescGZIP(), []int{14}
 }
 
+type SetMaxAgeRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`                                           // Required.
+	MaxAgeSeconds int64                  `protobuf:"varint,2,opt,name=max_age_seconds,json=maxAgeSeconds,proto3" json:"max_age_seconds,omitempty"` // 0 removes the maximum age
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SetMaxAgeRequest) Reset() {
+	*x = SetMaxAgeRequest{}
+	mi := &file_hizov1_hizo_proto_msgTypes[15]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SetMaxAgeRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SetMaxAgeRequest) ProtoMessage() {}
+
+func (x *SetMaxAgeRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_hizov1_hizo_proto_msgTypes[15]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SetMaxAgeRequest.ProtoReflect.Descriptor instead.
+func (*SetMaxAgeRequest) Descriptor() ([]byte, []int) {
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{15}
+}
+
+func (x *SetMaxAgeRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *SetMaxAgeRequest) GetMaxAgeSeconds() int64 {
+	if x != nil {
+		return x.MaxAgeSeconds
+	}
+	return 0
+}
+
 type Vault struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	KeyGeneration uint32                 `protobuf:"varint,2,opt,name=key_generation,json=keyGeneration,proto3" json:"key_generation,omitempty"`
 	CreatedUnix   int64                  `protobuf:"varint,3,opt,name=created_unix,json=createdUnix,proto3" json:"created_unix,omitempty"`
-	QuotaPercent  uint32                 `protobuf:"varint,4,opt,name=quota_percent,json=quotaPercent,proto3" json:"quota_percent,omitempty"` // 0 if the vault is not delegated
-	Allow         []string               `protobuf:"bytes,5,rep,name=allow,proto3" json:"allow,omitempty"`                                    // what a delegated vault can reach
-	Usage         []*QuotaUsage          `protobuf:"bytes,6,rep,name=usage,proto3" json:"usage,omitempty"`                                    // only for the vault's SecurityEngineers, and for Auditors
+	QuotaPercent  uint32                 `protobuf:"varint,4,opt,name=quota_percent,json=quotaPercent,proto3" json:"quota_percent,omitempty"`      // 0 if the vault is not delegated
+	Allow         []string               `protobuf:"bytes,5,rep,name=allow,proto3" json:"allow,omitempty"`                                         // what a delegated vault can reach
+	Usage         []*QuotaUsage          `protobuf:"bytes,6,rep,name=usage,proto3" json:"usage,omitempty"`                                         // only for the vault's SecurityEngineers, and for Auditors
+	MaxAgeSeconds int64                  `protobuf:"varint,7,opt,name=max_age_seconds,json=maxAgeSeconds,proto3" json:"max_age_seconds,omitempty"` // 0 if the vault has no maximum age
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Vault) Reset() {
 	*x = Vault{}
-	mi := &file_hizov1_hizo_proto_msgTypes[15]
+	mi := &file_hizov1_hizo_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -966,7 +1019,7 @@ func (x *Vault) String() string {
 func (*Vault) ProtoMessage() {}
 
 func (x *Vault) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[15]
+	mi := &file_hizov1_hizo_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -979,7 +1032,7 @@ func (x *Vault) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Vault.ProtoReflect.Descriptor instead.
 func (*Vault) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{15}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Vault) GetName() string {
@@ -1024,6 +1077,13 @@ func (x *Vault) GetUsage() []*QuotaUsage {
 	return nil
 }
 
+func (x *Vault) GetMaxAgeSeconds() int64 {
+	if x != nil {
+		return x.MaxAgeSeconds
+	}
+	return 0
+}
+
 type QuotaUsage struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Limit         string                 `protobuf:"bytes,1,opt,name=limit,proto3" json:"limit,omitempty"` // such as "pipelines" or "secret bytes"
@@ -1035,7 +1095,7 @@ type QuotaUsage struct {
 
 func (x *QuotaUsage) Reset() {
 	*x = QuotaUsage{}
-	mi := &file_hizov1_hizo_proto_msgTypes[16]
+	mi := &file_hizov1_hizo_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1047,7 +1107,7 @@ func (x *QuotaUsage) String() string {
 func (*QuotaUsage) ProtoMessage() {}
 
 func (x *QuotaUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[16]
+	mi := &file_hizov1_hizo_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1060,7 +1120,7 @@ func (x *QuotaUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuotaUsage.ProtoReflect.Descriptor instead.
 func (*QuotaUsage) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{16}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *QuotaUsage) GetLimit() string {
@@ -1098,7 +1158,7 @@ type DelegateRequest struct {
 
 func (x *DelegateRequest) Reset() {
 	*x = DelegateRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[17]
+	mi := &file_hizov1_hizo_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1110,7 +1170,7 @@ func (x *DelegateRequest) String() string {
 func (*DelegateRequest) ProtoMessage() {}
 
 func (x *DelegateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[17]
+	mi := &file_hizov1_hizo_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1123,7 +1183,7 @@ func (x *DelegateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DelegateRequest.ProtoReflect.Descriptor instead.
 func (*DelegateRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{17}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *DelegateRequest) GetName() string {
@@ -1164,7 +1224,7 @@ type DelegateResponse struct {
 
 func (x *DelegateResponse) Reset() {
 	*x = DelegateResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[18]
+	mi := &file_hizov1_hizo_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1176,7 +1236,7 @@ func (x *DelegateResponse) String() string {
 func (*DelegateResponse) ProtoMessage() {}
 
 func (x *DelegateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[18]
+	mi := &file_hizov1_hizo_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1189,7 +1249,7 @@ func (x *DelegateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DelegateResponse.ProtoReflect.Descriptor instead.
 func (*DelegateResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{18}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *DelegateResponse) GetVault() *Vault {
@@ -1218,7 +1278,7 @@ type ShareRequest struct {
 
 func (x *ShareRequest) Reset() {
 	*x = ShareRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[19]
+	mi := &file_hizov1_hizo_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1230,7 +1290,7 @@ func (x *ShareRequest) String() string {
 func (*ShareRequest) ProtoMessage() {}
 
 func (x *ShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[19]
+	mi := &file_hizov1_hizo_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1243,7 +1303,7 @@ func (x *ShareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShareRequest.ProtoReflect.Descriptor instead.
 func (*ShareRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{19}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *ShareRequest) GetResource() string {
@@ -1272,7 +1332,7 @@ type Share struct {
 
 func (x *Share) Reset() {
 	*x = Share{}
-	mi := &file_hizov1_hizo_proto_msgTypes[20]
+	mi := &file_hizov1_hizo_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1284,7 +1344,7 @@ func (x *Share) String() string {
 func (*Share) ProtoMessage() {}
 
 func (x *Share) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[20]
+	mi := &file_hizov1_hizo_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1297,7 +1357,7 @@ func (x *Share) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Share.ProtoReflect.Descriptor instead.
 func (*Share) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{20}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Share) GetResource() string {
@@ -1336,7 +1396,7 @@ type RemoveShareResponse struct {
 
 func (x *RemoveShareResponse) Reset() {
 	*x = RemoveShareResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[21]
+	mi := &file_hizov1_hizo_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1348,7 +1408,7 @@ func (x *RemoveShareResponse) String() string {
 func (*RemoveShareResponse) ProtoMessage() {}
 
 func (x *RemoveShareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[21]
+	mi := &file_hizov1_hizo_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1361,7 +1421,7 @@ func (x *RemoveShareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveShareResponse.ProtoReflect.Descriptor instead.
 func (*RemoveShareResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{21}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{22}
 }
 
 type ListSharesRequest struct {
@@ -1375,7 +1435,7 @@ type ListSharesRequest struct {
 
 func (x *ListSharesRequest) Reset() {
 	*x = ListSharesRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[22]
+	mi := &file_hizov1_hizo_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1387,7 +1447,7 @@ func (x *ListSharesRequest) String() string {
 func (*ListSharesRequest) ProtoMessage() {}
 
 func (x *ListSharesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[22]
+	mi := &file_hizov1_hizo_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1400,7 +1460,7 @@ func (x *ListSharesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSharesRequest.ProtoReflect.Descriptor instead.
 func (*ListSharesRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{22}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *ListSharesRequest) GetAfter() string {
@@ -1427,7 +1487,7 @@ type ListSharesResponse struct {
 
 func (x *ListSharesResponse) Reset() {
 	*x = ListSharesResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[23]
+	mi := &file_hizov1_hizo_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1439,7 +1499,7 @@ func (x *ListSharesResponse) String() string {
 func (*ListSharesResponse) ProtoMessage() {}
 
 func (x *ListSharesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[23]
+	mi := &file_hizov1_hizo_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1452,7 +1512,7 @@ func (x *ListSharesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSharesResponse.ProtoReflect.Descriptor instead.
 func (*ListSharesResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{23}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *ListSharesResponse) GetShares() []*Share {
@@ -1479,7 +1539,7 @@ type ListVaultsRequest struct {
 
 func (x *ListVaultsRequest) Reset() {
 	*x = ListVaultsRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[24]
+	mi := &file_hizov1_hizo_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1491,7 +1551,7 @@ func (x *ListVaultsRequest) String() string {
 func (*ListVaultsRequest) ProtoMessage() {}
 
 func (x *ListVaultsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[24]
+	mi := &file_hizov1_hizo_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1504,7 +1564,7 @@ func (x *ListVaultsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListVaultsRequest.ProtoReflect.Descriptor instead.
 func (*ListVaultsRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{24}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *ListVaultsRequest) GetAfter() string {
@@ -1524,7 +1584,7 @@ type ListVaultsResponse struct {
 
 func (x *ListVaultsResponse) Reset() {
 	*x = ListVaultsResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[25]
+	mi := &file_hizov1_hizo_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1536,7 +1596,7 @@ func (x *ListVaultsResponse) String() string {
 func (*ListVaultsResponse) ProtoMessage() {}
 
 func (x *ListVaultsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[25]
+	mi := &file_hizov1_hizo_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1549,7 +1609,7 @@ func (x *ListVaultsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListVaultsResponse.ProtoReflect.Descriptor instead.
 func (*ListVaultsResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{25}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *ListVaultsResponse) GetVaults() []*Vault {
@@ -1587,14 +1647,17 @@ type PutRequest struct {
 	// A key that makes retries idempotent for clients that cannot reuse a request ID. It requires
 	// `cas` to be set. If the same caller repeats an identical request within five minutes, Put
 	// returns the version that the first request created (cas + 1).
-	RetryKey      string `protobuf:"bytes,8,opt,name=retry_key,json=retryKey,proto3" json:"retry_key,omitempty"`
+	RetryKey string `protobuf:"bytes,8,opt,name=retry_key,json=retryKey,proto3" json:"retry_key,omitempty"`
+	// Expiry date of the fields that the request sets. If it is 0, a field keeps its date unless its
+	// value changes. Expiry only causes warnings.
+	ExpiresUnix   int64 `protobuf:"varint,9,opt,name=expires_unix,json=expiresUnix,proto3" json:"expires_unix,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *PutRequest) Reset() {
 	*x = PutRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[26]
+	mi := &file_hizov1_hizo_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1606,7 +1669,7 @@ func (x *PutRequest) String() string {
 func (*PutRequest) ProtoMessage() {}
 
 func (x *PutRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[26]
+	mi := &file_hizov1_hizo_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1619,7 +1682,7 @@ func (x *PutRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutRequest.ProtoReflect.Descriptor instead.
 func (*PutRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{26}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *PutRequest) GetVault() string {
@@ -1685,6 +1748,13 @@ func (x *PutRequest) GetRetryKey() string {
 	return ""
 }
 
+func (x *PutRequest) GetExpiresUnix() int64 {
+	if x != nil {
+		return x.ExpiresUnix
+	}
+	return 0
+}
+
 type UpdateRequest struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
 	Vault       string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"` // Required.
@@ -1698,14 +1768,15 @@ type UpdateRequest struct {
 	// if true, allow unknown fields in `unset`, an update that changes nothing, and a result with no
 	// fields
 	Lenient       bool   `protobuf:"varint,8,opt,name=lenient,proto3" json:"lenient,omitempty"`
-	RetryKey      string `protobuf:"bytes,9,opt,name=retry_key,json=retryKey,proto3" json:"retry_key,omitempty"` // see PutRequest.retry_key
+	RetryKey      string `protobuf:"bytes,9,opt,name=retry_key,json=retryKey,proto3" json:"retry_key,omitempty"`            // see PutRequest.retry_key
+	ExpiresUnix   int64  `protobuf:"varint,10,opt,name=expires_unix,json=expiresUnix,proto3" json:"expires_unix,omitempty"` // see PutRequest.expires_unix
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *UpdateRequest) Reset() {
 	*x = UpdateRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[27]
+	mi := &file_hizov1_hizo_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1717,7 +1788,7 @@ func (x *UpdateRequest) String() string {
 func (*UpdateRequest) ProtoMessage() {}
 
 func (x *UpdateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[27]
+	mi := &file_hizov1_hizo_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1730,7 +1801,7 @@ func (x *UpdateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateRequest.ProtoReflect.Descriptor instead.
 func (*UpdateRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{27}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *UpdateRequest) GetVault() string {
@@ -1803,6 +1874,13 @@ func (x *UpdateRequest) GetRetryKey() string {
 	return ""
 }
 
+func (x *UpdateRequest) GetExpiresUnix() int64 {
+	if x != nil {
+		return x.ExpiresUnix
+	}
+	return 0
+}
+
 type FieldsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Required. 1 to 8 secret versions; each requires the "versions" permission.
@@ -1816,7 +1894,7 @@ type FieldsRequest struct {
 
 func (x *FieldsRequest) Reset() {
 	*x = FieldsRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[28]
+	mi := &file_hizov1_hizo_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1828,7 +1906,7 @@ func (x *FieldsRequest) String() string {
 func (*FieldsRequest) ProtoMessage() {}
 
 func (x *FieldsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[28]
+	mi := &file_hizov1_hizo_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1841,7 +1919,7 @@ func (x *FieldsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FieldsRequest.ProtoReflect.Descriptor instead.
 func (*FieldsRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{28}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *FieldsRequest) GetRefs() []*FieldsRequest_Ref {
@@ -1868,7 +1946,7 @@ type FieldsResponse struct {
 
 func (x *FieldsResponse) Reset() {
 	*x = FieldsResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[29]
+	mi := &file_hizov1_hizo_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1880,7 +1958,7 @@ func (x *FieldsResponse) String() string {
 func (*FieldsResponse) ProtoMessage() {}
 
 func (x *FieldsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[29]
+	mi := &file_hizov1_hizo_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1893,7 +1971,7 @@ func (x *FieldsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FieldsResponse.ProtoReflect.Descriptor instead.
 func (*FieldsResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{29}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *FieldsResponse) GetVersions() []uint32 {
@@ -1920,7 +1998,7 @@ type PutResponse struct {
 
 func (x *PutResponse) Reset() {
 	*x = PutResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[30]
+	mi := &file_hizov1_hizo_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1932,7 +2010,7 @@ func (x *PutResponse) String() string {
 func (*PutResponse) ProtoMessage() {}
 
 func (x *PutResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[30]
+	mi := &file_hizov1_hizo_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1945,7 +2023,7 @@ func (x *PutResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutResponse.ProtoReflect.Descriptor instead.
 func (*PutResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{30}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *PutResponse) GetVersion() uint32 {
@@ -1976,7 +2054,7 @@ type RevealRequest struct {
 
 func (x *RevealRequest) Reset() {
 	*x = RevealRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[31]
+	mi := &file_hizov1_hizo_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1988,7 +2066,7 @@ func (x *RevealRequest) String() string {
 func (*RevealRequest) ProtoMessage() {}
 
 func (x *RevealRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[31]
+	mi := &file_hizov1_hizo_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2001,7 +2079,7 @@ func (x *RevealRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevealRequest.ProtoReflect.Descriptor instead.
 func (*RevealRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{31}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *RevealRequest) GetVault() string {
@@ -2062,7 +2140,7 @@ type RevealResponse struct {
 
 func (x *RevealResponse) Reset() {
 	*x = RevealResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[32]
+	mi := &file_hizov1_hizo_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2074,7 +2152,7 @@ func (x *RevealResponse) String() string {
 func (*RevealResponse) ProtoMessage() {}
 
 func (x *RevealResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[32]
+	mi := &file_hizov1_hizo_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2087,7 +2165,7 @@ func (x *RevealResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevealResponse.ProtoReflect.Descriptor instead.
 func (*RevealResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{32}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *RevealResponse) GetVersion() uint32 {
@@ -2164,7 +2242,7 @@ type InjectRequest struct {
 
 func (x *InjectRequest) Reset() {
 	*x = InjectRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[33]
+	mi := &file_hizov1_hizo_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2176,7 +2254,7 @@ func (x *InjectRequest) String() string {
 func (*InjectRequest) ProtoMessage() {}
 
 func (x *InjectRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[33]
+	mi := &file_hizov1_hizo_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2189,7 +2267,7 @@ func (x *InjectRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InjectRequest.ProtoReflect.Descriptor instead.
 func (*InjectRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{33}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *InjectRequest) GetRefs() []*InjectRequest_Ref {
@@ -2273,7 +2351,7 @@ type InjectResponse struct {
 
 func (x *InjectResponse) Reset() {
 	*x = InjectResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[34]
+	mi := &file_hizov1_hizo_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2285,7 +2363,7 @@ func (x *InjectResponse) String() string {
 func (*InjectResponse) ProtoMessage() {}
 
 func (x *InjectResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[34]
+	mi := &file_hizov1_hizo_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2298,7 +2376,7 @@ func (x *InjectResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InjectResponse.ProtoReflect.Descriptor instead.
 func (*InjectResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{34}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *InjectResponse) GetValues() []*InjectResponse_Value {
@@ -2400,7 +2478,7 @@ type StartRequest struct {
 
 func (x *StartRequest) Reset() {
 	*x = StartRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[35]
+	mi := &file_hizov1_hizo_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2412,7 +2490,7 @@ func (x *StartRequest) String() string {
 func (*StartRequest) ProtoMessage() {}
 
 func (x *StartRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[35]
+	mi := &file_hizov1_hizo_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2425,7 +2503,7 @@ func (x *StartRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartRequest.ProtoReflect.Descriptor instead.
 func (*StartRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{35}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *StartRequest) GetLogin() isStartRequest_Login {
@@ -2530,7 +2608,7 @@ type StartResponse struct {
 
 func (x *StartResponse) Reset() {
 	*x = StartResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[36]
+	mi := &file_hizov1_hizo_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2542,7 +2620,7 @@ func (x *StartResponse) String() string {
 func (*StartResponse) ProtoMessage() {}
 
 func (x *StartResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[36]
+	mi := &file_hizov1_hizo_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2555,7 +2633,7 @@ func (x *StartResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartResponse.ProtoReflect.Descriptor instead.
 func (*StartResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{36}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *StartResponse) GetInject() *InjectResponse {
@@ -2582,7 +2660,7 @@ type ListInjectableRequest struct {
 
 func (x *ListInjectableRequest) Reset() {
 	*x = ListInjectableRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[37]
+	mi := &file_hizov1_hizo_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2594,7 +2672,7 @@ func (x *ListInjectableRequest) String() string {
 func (*ListInjectableRequest) ProtoMessage() {}
 
 func (x *ListInjectableRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[37]
+	mi := &file_hizov1_hizo_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2607,7 +2685,7 @@ func (x *ListInjectableRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListInjectableRequest.ProtoReflect.Descriptor instead.
 func (*ListInjectableRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{37}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *ListInjectableRequest) GetAfter() string {
@@ -2634,7 +2712,7 @@ type ListInjectableResponse struct {
 
 func (x *ListInjectableResponse) Reset() {
 	*x = ListInjectableResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[38]
+	mi := &file_hizov1_hizo_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2646,7 +2724,7 @@ func (x *ListInjectableResponse) String() string {
 func (*ListInjectableResponse) ProtoMessage() {}
 
 func (x *ListInjectableResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[38]
+	mi := &file_hizov1_hizo_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2659,7 +2737,7 @@ func (x *ListInjectableResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListInjectableResponse.ProtoReflect.Descriptor instead.
 func (*ListInjectableResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{38}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *ListInjectableResponse) GetSecrets() []*ListInjectableResponse_Secret {
@@ -2689,7 +2767,7 @@ type ListSecretsRequest struct {
 
 func (x *ListSecretsRequest) Reset() {
 	*x = ListSecretsRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[39]
+	mi := &file_hizov1_hizo_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2701,7 +2779,7 @@ func (x *ListSecretsRequest) String() string {
 func (*ListSecretsRequest) ProtoMessage() {}
 
 func (x *ListSecretsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[39]
+	mi := &file_hizov1_hizo_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2714,7 +2792,7 @@ func (x *ListSecretsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSecretsRequest.ProtoReflect.Descriptor instead.
 func (*ListSecretsRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{39}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *ListSecretsRequest) GetVault() string {
@@ -2756,13 +2834,14 @@ type ListSecretsResponse struct {
 	state         protoimpl.MessageState      `protogen:"open.v1"`
 	Items         []*ListSecretsResponse_Item `protobuf:"bytes,1,rep,name=items,proto3" json:"items,omitempty"`
 	More          bool                        `protobuf:"varint,2,opt,name=more,proto3" json:"more,omitempty"`
+	MaxAgeSeconds int64                       `protobuf:"varint,3,opt,name=max_age_seconds,json=maxAgeSeconds,proto3" json:"max_age_seconds,omitempty"` // the vault's maximum age; 0 if it has none
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ListSecretsResponse) Reset() {
 	*x = ListSecretsResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[40]
+	mi := &file_hizov1_hizo_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2774,7 +2853,7 @@ func (x *ListSecretsResponse) String() string {
 func (*ListSecretsResponse) ProtoMessage() {}
 
 func (x *ListSecretsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[40]
+	mi := &file_hizov1_hizo_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2787,7 +2866,7 @@ func (x *ListSecretsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSecretsResponse.ProtoReflect.Descriptor instead.
 func (*ListSecretsResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{40}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *ListSecretsResponse) GetItems() []*ListSecretsResponse_Item {
@@ -2804,6 +2883,13 @@ func (x *ListSecretsResponse) GetMore() bool {
 	return false
 }
 
+func (x *ListSecretsResponse) GetMaxAgeSeconds() int64 {
+	if x != nil {
+		return x.MaxAgeSeconds
+	}
+	return 0
+}
+
 type VersionsRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`                                    // Required.
@@ -2815,7 +2901,7 @@ type VersionsRequest struct {
 
 func (x *VersionsRequest) Reset() {
 	*x = VersionsRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[41]
+	mi := &file_hizov1_hizo_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2827,7 +2913,7 @@ func (x *VersionsRequest) String() string {
 func (*VersionsRequest) ProtoMessage() {}
 
 func (x *VersionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[41]
+	mi := &file_hizov1_hizo_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2840,7 +2926,7 @@ func (x *VersionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VersionsRequest.ProtoReflect.Descriptor instead.
 func (*VersionsRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{41}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *VersionsRequest) GetVault() string {
@@ -2865,17 +2951,18 @@ func (x *VersionsRequest) GetWithMetadata() bool {
 }
 
 type VersionsResponse struct {
-	state         protoimpl.MessageState   `protogen:"open.v1"`
-	Items         []*VersionsResponse_Item `protobuf:"bytes,1,rep,name=items,proto3" json:"items,omitempty"`
-	Current       uint32                   `protobuf:"varint,2,opt,name=current,proto3" json:"current,omitempty"` // number of the current version, even if it is destroyed; 0 if there is none
-	Metadata      *SecretMetadata          `protobuf:"bytes,3,opt,name=metadata,proto3" json:"metadata,omitempty"`
+	state         protoimpl.MessageState    `protogen:"open.v1"`
+	Items         []*VersionsResponse_Item  `protobuf:"bytes,1,rep,name=items,proto3" json:"items,omitempty"`
+	Current       uint32                    `protobuf:"varint,2,opt,name=current,proto3" json:"current,omitempty"` // number of the current version, even if it is destroyed; 0 if there is none
+	Metadata      *SecretMetadata           `protobuf:"bytes,3,opt,name=metadata,proto3" json:"metadata,omitempty"`
+	Summary       *ListSecretsResponse_Item `protobuf:"bytes,4,opt,name=summary,proto3" json:"summary,omitempty"` // the secret as List returns it; not set by Inject
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *VersionsResponse) Reset() {
 	*x = VersionsResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[42]
+	mi := &file_hizov1_hizo_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2887,7 +2974,7 @@ func (x *VersionsResponse) String() string {
 func (*VersionsResponse) ProtoMessage() {}
 
 func (x *VersionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[42]
+	mi := &file_hizov1_hizo_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2900,7 +2987,7 @@ func (x *VersionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VersionsResponse.ProtoReflect.Descriptor instead.
 func (*VersionsResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{42}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *VersionsResponse) GetItems() []*VersionsResponse_Item {
@@ -2924,6 +3011,13 @@ func (x *VersionsResponse) GetMetadata() *SecretMetadata {
 	return nil
 }
 
+func (x *VersionsResponse) GetSummary() *ListSecretsResponse_Item {
+	if x != nil {
+		return x.Summary
+	}
+	return nil
+}
+
 type ChangeVersionsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Vault string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"` // Required.
@@ -2938,7 +3032,7 @@ type ChangeVersionsRequest struct {
 
 func (x *ChangeVersionsRequest) Reset() {
 	*x = ChangeVersionsRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[43]
+	mi := &file_hizov1_hizo_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2950,7 +3044,7 @@ func (x *ChangeVersionsRequest) String() string {
 func (*ChangeVersionsRequest) ProtoMessage() {}
 
 func (x *ChangeVersionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[43]
+	mi := &file_hizov1_hizo_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2963,7 +3057,7 @@ func (x *ChangeVersionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeVersionsRequest.ProtoReflect.Descriptor instead.
 func (*ChangeVersionsRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{43}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *ChangeVersionsRequest) GetVault() string {
@@ -3004,7 +3098,7 @@ type PurgeRequest struct {
 
 func (x *PurgeRequest) Reset() {
 	*x = PurgeRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[44]
+	mi := &file_hizov1_hizo_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3016,7 +3110,7 @@ func (x *PurgeRequest) String() string {
 func (*PurgeRequest) ProtoMessage() {}
 
 func (x *PurgeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[44]
+	mi := &file_hizov1_hizo_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3029,7 +3123,7 @@ func (x *PurgeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PurgeRequest.ProtoReflect.Descriptor instead.
 func (*PurgeRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{44}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *PurgeRequest) GetVault() string {
@@ -3054,7 +3148,7 @@ type PurgeResponse struct {
 
 func (x *PurgeResponse) Reset() {
 	*x = PurgeResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[45]
+	mi := &file_hizov1_hizo_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3066,7 +3160,7 @@ func (x *PurgeResponse) String() string {
 func (*PurgeResponse) ProtoMessage() {}
 
 func (x *PurgeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[45]
+	mi := &file_hizov1_hizo_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3079,7 +3173,7 @@ func (x *PurgeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PurgeResponse.ProtoReflect.Descriptor instead.
 func (*PurgeResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{45}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{46}
 }
 
 // SecretMetadata is stored unencrypted, like the name of its secret.
@@ -3094,7 +3188,7 @@ type SecretMetadata struct {
 
 func (x *SecretMetadata) Reset() {
 	*x = SecretMetadata{}
-	mi := &file_hizov1_hizo_proto_msgTypes[46]
+	mi := &file_hizov1_hizo_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3106,7 +3200,7 @@ func (x *SecretMetadata) String() string {
 func (*SecretMetadata) ProtoMessage() {}
 
 func (x *SecretMetadata) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[46]
+	mi := &file_hizov1_hizo_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3119,7 +3213,7 @@ func (x *SecretMetadata) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SecretMetadata.ProtoReflect.Descriptor instead.
 func (*SecretMetadata) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{46}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *SecretMetadata) GetCustom() map[string]string {
@@ -3144,21 +3238,25 @@ func (x *SecretMetadata) GetUpdatedUnix() int64 {
 }
 
 type PutMetadataRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`                                                                             // Required.
-	Path          string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`                                                                               // Required.
-	Custom        map[string]string      `protobuf:"bytes,3,rep,name=custom,proto3" json:"custom,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // entries to set; must not contain secret values
-	Unset         []string               `protobuf:"bytes,4,rep,name=unset,proto3" json:"unset,omitempty"`
-	Replace       bool                   `protobuf:"varint,5,opt,name=replace,proto3" json:"replace,omitempty"`                      // if true, remove all existing entries that are not in `custom`
-	MustExist     bool                   `protobuf:"varint,6,opt,name=must_exist,json=mustExist,proto3" json:"must_exist,omitempty"` // if true, fail with NOT_FOUND if the path has neither versions nor metadata
-	Reason        string                 `protobuf:"bytes,7,opt,name=reason,proto3" json:"reason,omitempty"`                         // the caller's justification; stored encrypted in the audit record
+	state       protoimpl.MessageState `protogen:"open.v1"`
+	Vault       string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`                                                                             // Required.
+	Path        string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`                                                                               // Required.
+	Custom      map[string]string      `protobuf:"bytes,3,rep,name=custom,proto3" json:"custom,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // entries to set; must not contain secret values
+	Unset       []string               `protobuf:"bytes,4,rep,name=unset,proto3" json:"unset,omitempty"`
+	Replace     bool                   `protobuf:"varint,5,opt,name=replace,proto3" json:"replace,omitempty"`                      // if true, remove all existing entries that are not in `custom`
+	MustExist   bool                   `protobuf:"varint,6,opt,name=must_exist,json=mustExist,proto3" json:"must_exist,omitempty"` // if true, fail with NOT_FOUND if the path has neither versions nor metadata
+	Reason      string                 `protobuf:"bytes,7,opt,name=reason,proto3" json:"reason,omitempty"`                         // the caller's justification; stored encrypted in the audit record
+	Owner       *string                `protobuf:"bytes,8,opt,name=owner,proto3,oneof" json:"owner,omitempty"`                     // free text of up to 128 bytes, stored unencrypted; unset keeps it
+	Description *string                `protobuf:"bytes,9,opt,name=description,proto3,oneof" json:"description,omitempty"`         // like `owner`, but up to 512 bytes
+	// expiry dates to set, by the name of a field of the current version; 0 removes a date
+	ExpiresUnix   map[string]int64 `protobuf:"bytes,10,rep,name=expires_unix,json=expiresUnix,proto3" json:"expires_unix,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *PutMetadataRequest) Reset() {
 	*x = PutMetadataRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[47]
+	mi := &file_hizov1_hizo_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3170,7 +3268,7 @@ func (x *PutMetadataRequest) String() string {
 func (*PutMetadataRequest) ProtoMessage() {}
 
 func (x *PutMetadataRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[47]
+	mi := &file_hizov1_hizo_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3183,7 +3281,7 @@ func (x *PutMetadataRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutMetadataRequest.ProtoReflect.Descriptor instead.
 func (*PutMetadataRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{47}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *PutMetadataRequest) GetVault() string {
@@ -3235,6 +3333,27 @@ func (x *PutMetadataRequest) GetReason() string {
 	return ""
 }
 
+func (x *PutMetadataRequest) GetOwner() string {
+	if x != nil && x.Owner != nil {
+		return *x.Owner
+	}
+	return ""
+}
+
+func (x *PutMetadataRequest) GetDescription() string {
+	if x != nil && x.Description != nil {
+		return *x.Description
+	}
+	return ""
+}
+
+func (x *PutMetadataRequest) GetExpiresUnix() map[string]int64 {
+	if x != nil {
+		return x.ExpiresUnix
+	}
+	return nil
+}
+
 type PutMetadataResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -3243,7 +3362,7 @@ type PutMetadataResponse struct {
 
 func (x *PutMetadataResponse) Reset() {
 	*x = PutMetadataResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[48]
+	mi := &file_hizov1_hizo_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3255,7 +3374,7 @@ func (x *PutMetadataResponse) String() string {
 func (*PutMetadataResponse) ProtoMessage() {}
 
 func (x *PutMetadataResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[48]
+	mi := &file_hizov1_hizo_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3268,7 +3387,7 @@ func (x *PutMetadataResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutMetadataResponse.ProtoReflect.Descriptor instead.
 func (*PutMetadataResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{48}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{49}
 }
 
 type ChangeVersionsResponse struct {
@@ -3280,7 +3399,7 @@ type ChangeVersionsResponse struct {
 
 func (x *ChangeVersionsResponse) Reset() {
 	*x = ChangeVersionsResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[49]
+	mi := &file_hizov1_hizo_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3292,7 +3411,7 @@ func (x *ChangeVersionsResponse) String() string {
 func (*ChangeVersionsResponse) ProtoMessage() {}
 
 func (x *ChangeVersionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[49]
+	mi := &file_hizov1_hizo_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3305,7 +3424,7 @@ func (x *ChangeVersionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeVersionsResponse.ProtoReflect.Descriptor instead.
 func (*ChangeVersionsResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{49}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *ChangeVersionsResponse) GetVersions() []uint32 {
@@ -3324,7 +3443,7 @@ type GetIdentityRequest struct {
 
 func (x *GetIdentityRequest) Reset() {
 	*x = GetIdentityRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[50]
+	mi := &file_hizov1_hizo_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3336,7 +3455,7 @@ func (x *GetIdentityRequest) String() string {
 func (*GetIdentityRequest) ProtoMessage() {}
 
 func (x *GetIdentityRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[50]
+	mi := &file_hizov1_hizo_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3349,7 +3468,7 @@ func (x *GetIdentityRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetIdentityRequest.ProtoReflect.Descriptor instead.
 func (*GetIdentityRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{50}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *GetIdentityRequest) GetPrincipal() string {
@@ -3374,7 +3493,7 @@ type GetIdentityResponse struct {
 
 func (x *GetIdentityResponse) Reset() {
 	*x = GetIdentityResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[51]
+	mi := &file_hizov1_hizo_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3386,7 +3505,7 @@ func (x *GetIdentityResponse) String() string {
 func (*GetIdentityResponse) ProtoMessage() {}
 
 func (x *GetIdentityResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[51]
+	mi := &file_hizov1_hizo_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3399,7 +3518,7 @@ func (x *GetIdentityResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetIdentityResponse.ProtoReflect.Descriptor instead.
 func (*GetIdentityResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{51}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *GetIdentityResponse) GetIdentity() *Identity {
@@ -3463,7 +3582,7 @@ type StopIdentityRequest struct {
 
 func (x *StopIdentityRequest) Reset() {
 	*x = StopIdentityRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[52]
+	mi := &file_hizov1_hizo_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3475,7 +3594,7 @@ func (x *StopIdentityRequest) String() string {
 func (*StopIdentityRequest) ProtoMessage() {}
 
 func (x *StopIdentityRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[52]
+	mi := &file_hizov1_hizo_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3488,7 +3607,7 @@ func (x *StopIdentityRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StopIdentityRequest.ProtoReflect.Descriptor instead.
 func (*StopIdentityRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{52}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *StopIdentityRequest) GetPrincipal() string {
@@ -3523,7 +3642,7 @@ type ListGrantsRequest struct {
 
 func (x *ListGrantsRequest) Reset() {
 	*x = ListGrantsRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[53]
+	mi := &file_hizov1_hizo_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3535,7 +3654,7 @@ func (x *ListGrantsRequest) String() string {
 func (*ListGrantsRequest) ProtoMessage() {}
 
 func (x *ListGrantsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[53]
+	mi := &file_hizov1_hizo_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3548,7 +3667,7 @@ func (x *ListGrantsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListGrantsRequest.ProtoReflect.Descriptor instead.
 func (*ListGrantsRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{53}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *ListGrantsRequest) GetPrincipal() string {
@@ -3580,7 +3699,7 @@ type Grant struct {
 
 func (x *Grant) Reset() {
 	*x = Grant{}
-	mi := &file_hizov1_hizo_proto_msgTypes[54]
+	mi := &file_hizov1_hizo_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3592,7 +3711,7 @@ func (x *Grant) String() string {
 func (*Grant) ProtoMessage() {}
 
 func (x *Grant) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[54]
+	mi := &file_hizov1_hizo_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3605,7 +3724,7 @@ func (x *Grant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Grant.ProtoReflect.Descriptor instead.
 func (*Grant) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{54}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *Grant) GetName() string {
@@ -3660,7 +3779,7 @@ type ListGrantsResponse struct {
 
 func (x *ListGrantsResponse) Reset() {
 	*x = ListGrantsResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[55]
+	mi := &file_hizov1_hizo_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3672,7 +3791,7 @@ func (x *ListGrantsResponse) String() string {
 func (*ListGrantsResponse) ProtoMessage() {}
 
 func (x *ListGrantsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[55]
+	mi := &file_hizov1_hizo_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3685,7 +3804,7 @@ func (x *ListGrantsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListGrantsResponse.ProtoReflect.Descriptor instead.
 func (*ListGrantsResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{55}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *ListGrantsResponse) GetGrants() []*Grant {
@@ -3712,7 +3831,7 @@ type RevokeGrantRequest struct {
 
 func (x *RevokeGrantRequest) Reset() {
 	*x = RevokeGrantRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[56]
+	mi := &file_hizov1_hizo_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3724,7 +3843,7 @@ func (x *RevokeGrantRequest) String() string {
 func (*RevokeGrantRequest) ProtoMessage() {}
 
 func (x *RevokeGrantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[56]
+	mi := &file_hizov1_hizo_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3737,7 +3856,7 @@ func (x *RevokeGrantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeGrantRequest.ProtoReflect.Descriptor instead.
 func (*RevokeGrantRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{56}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *RevokeGrantRequest) GetUser() string {
@@ -3762,7 +3881,7 @@ type RevokeGrantResponse struct {
 
 func (x *RevokeGrantResponse) Reset() {
 	*x = RevokeGrantResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[57]
+	mi := &file_hizov1_hizo_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3774,7 +3893,7 @@ func (x *RevokeGrantResponse) String() string {
 func (*RevokeGrantResponse) ProtoMessage() {}
 
 func (x *RevokeGrantResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[57]
+	mi := &file_hizov1_hizo_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3787,7 +3906,7 @@ func (x *RevokeGrantResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeGrantResponse.ProtoReflect.Descriptor instead.
 func (*RevokeGrantResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{57}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{58}
 }
 
 type CreateUserRequest struct {
@@ -3801,7 +3920,7 @@ type CreateUserRequest struct {
 
 func (x *CreateUserRequest) Reset() {
 	*x = CreateUserRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[58]
+	mi := &file_hizov1_hizo_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3813,7 +3932,7 @@ func (x *CreateUserRequest) String() string {
 func (*CreateUserRequest) ProtoMessage() {}
 
 func (x *CreateUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[58]
+	mi := &file_hizov1_hizo_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3826,7 +3945,7 @@ func (x *CreateUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateUserRequest.ProtoReflect.Descriptor instead.
 func (*CreateUserRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{58}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *CreateUserRequest) GetName() string {
@@ -3863,7 +3982,7 @@ type SetPasswordRequest struct {
 
 func (x *SetPasswordRequest) Reset() {
 	*x = SetPasswordRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[59]
+	mi := &file_hizov1_hizo_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3875,7 +3994,7 @@ func (x *SetPasswordRequest) String() string {
 func (*SetPasswordRequest) ProtoMessage() {}
 
 func (x *SetPasswordRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[59]
+	mi := &file_hizov1_hizo_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3888,7 +4007,7 @@ func (x *SetPasswordRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPasswordRequest.ProtoReflect.Descriptor instead.
 func (*SetPasswordRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{59}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *SetPasswordRequest) GetName() string {
@@ -3939,7 +4058,7 @@ type Identity struct {
 
 func (x *Identity) Reset() {
 	*x = Identity{}
-	mi := &file_hizov1_hizo_proto_msgTypes[60]
+	mi := &file_hizov1_hizo_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3951,7 +4070,7 @@ func (x *Identity) String() string {
 func (*Identity) ProtoMessage() {}
 
 func (x *Identity) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[60]
+	mi := &file_hizov1_hizo_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3964,7 +4083,7 @@ func (x *Identity) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Identity.ProtoReflect.Descriptor instead.
 func (*Identity) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{60}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *Identity) GetPrincipal() string {
@@ -4013,7 +4132,7 @@ type ListIdentitiesRequest struct {
 
 func (x *ListIdentitiesRequest) Reset() {
 	*x = ListIdentitiesRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[61]
+	mi := &file_hizov1_hizo_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4025,7 +4144,7 @@ func (x *ListIdentitiesRequest) String() string {
 func (*ListIdentitiesRequest) ProtoMessage() {}
 
 func (x *ListIdentitiesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[61]
+	mi := &file_hizov1_hizo_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4038,7 +4157,7 @@ func (x *ListIdentitiesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListIdentitiesRequest.ProtoReflect.Descriptor instead.
 func (*ListIdentitiesRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{61}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *ListIdentitiesRequest) GetAfter() string {
@@ -4065,7 +4184,7 @@ type ListIdentitiesResponse struct {
 
 func (x *ListIdentitiesResponse) Reset() {
 	*x = ListIdentitiesResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[62]
+	mi := &file_hizov1_hizo_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4077,7 +4196,7 @@ func (x *ListIdentitiesResponse) String() string {
 func (*ListIdentitiesResponse) ProtoMessage() {}
 
 func (x *ListIdentitiesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[62]
+	mi := &file_hizov1_hizo_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4090,7 +4209,7 @@ func (x *ListIdentitiesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListIdentitiesResponse.ProtoReflect.Descriptor instead.
 func (*ListIdentitiesResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{62}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *ListIdentitiesResponse) GetIdentities() []*Identity {
@@ -4117,7 +4236,7 @@ type DisableRequest struct {
 
 func (x *DisableRequest) Reset() {
 	*x = DisableRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[63]
+	mi := &file_hizov1_hizo_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4129,7 +4248,7 @@ func (x *DisableRequest) String() string {
 func (*DisableRequest) ProtoMessage() {}
 
 func (x *DisableRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[63]
+	mi := &file_hizov1_hizo_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4142,7 +4261,7 @@ func (x *DisableRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DisableRequest.ProtoReflect.Descriptor instead.
 func (*DisableRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{63}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *DisableRequest) GetName() string {
@@ -4171,7 +4290,7 @@ type RoleRequest struct {
 
 func (x *RoleRequest) Reset() {
 	*x = RoleRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[64]
+	mi := &file_hizov1_hizo_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4183,7 +4302,7 @@ func (x *RoleRequest) String() string {
 func (*RoleRequest) ProtoMessage() {}
 
 func (x *RoleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[64]
+	mi := &file_hizov1_hizo_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4196,7 +4315,7 @@ func (x *RoleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RoleRequest.ProtoReflect.Descriptor instead.
 func (*RoleRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{64}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *RoleRequest) GetRole() string {
@@ -4242,7 +4361,7 @@ type RoleBinding struct {
 
 func (x *RoleBinding) Reset() {
 	*x = RoleBinding{}
-	mi := &file_hizov1_hizo_proto_msgTypes[65]
+	mi := &file_hizov1_hizo_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4254,7 +4373,7 @@ func (x *RoleBinding) String() string {
 func (*RoleBinding) ProtoMessage() {}
 
 func (x *RoleBinding) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[65]
+	mi := &file_hizov1_hizo_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4267,7 +4386,7 @@ func (x *RoleBinding) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RoleBinding.ProtoReflect.Descriptor instead.
 func (*RoleBinding) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{65}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *RoleBinding) GetRole() string {
@@ -4327,7 +4446,7 @@ type RoleResponse struct {
 
 func (x *RoleResponse) Reset() {
 	*x = RoleResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[66]
+	mi := &file_hizov1_hizo_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4339,7 +4458,7 @@ func (x *RoleResponse) String() string {
 func (*RoleResponse) ProtoMessage() {}
 
 func (x *RoleResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[66]
+	mi := &file_hizov1_hizo_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4352,7 +4471,7 @@ func (x *RoleResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RoleResponse.ProtoReflect.Descriptor instead.
 func (*RoleResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{66}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *RoleResponse) GetRoles() []string {
@@ -4387,7 +4506,7 @@ type ListRolesRequest struct {
 
 func (x *ListRolesRequest) Reset() {
 	*x = ListRolesRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[67]
+	mi := &file_hizov1_hizo_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4399,7 +4518,7 @@ func (x *ListRolesRequest) String() string {
 func (*ListRolesRequest) ProtoMessage() {}
 
 func (x *ListRolesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[67]
+	mi := &file_hizov1_hizo_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4412,7 +4531,7 @@ func (x *ListRolesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRolesRequest.ProtoReflect.Descriptor instead.
 func (*ListRolesRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{67}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *ListRolesRequest) GetAfter() string {
@@ -4439,7 +4558,7 @@ type ListRolesResponse struct {
 
 func (x *ListRolesResponse) Reset() {
 	*x = ListRolesResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[68]
+	mi := &file_hizov1_hizo_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4451,7 +4570,7 @@ func (x *ListRolesResponse) String() string {
 func (*ListRolesResponse) ProtoMessage() {}
 
 func (x *ListRolesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[68]
+	mi := &file_hizov1_hizo_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4464,7 +4583,7 @@ func (x *ListRolesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRolesResponse.ProtoReflect.Descriptor instead.
 func (*ListRolesResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{68}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *ListRolesResponse) GetBindings() []*RoleBinding {
@@ -4490,7 +4609,7 @@ type CreateWorkloadRequest struct {
 
 func (x *CreateWorkloadRequest) Reset() {
 	*x = CreateWorkloadRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[69]
+	mi := &file_hizov1_hizo_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4502,7 +4621,7 @@ func (x *CreateWorkloadRequest) String() string {
 func (*CreateWorkloadRequest) ProtoMessage() {}
 
 func (x *CreateWorkloadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[69]
+	mi := &file_hizov1_hizo_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4515,7 +4634,7 @@ func (x *CreateWorkloadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateWorkloadRequest.ProtoReflect.Descriptor instead.
 func (*CreateWorkloadRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{69}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *CreateWorkloadRequest) GetName() string {
@@ -4536,7 +4655,7 @@ type CreateSecretIDRequest struct {
 
 func (x *CreateSecretIDRequest) Reset() {
 	*x = CreateSecretIDRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[70]
+	mi := &file_hizov1_hizo_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4548,7 +4667,7 @@ func (x *CreateSecretIDRequest) String() string {
 func (*CreateSecretIDRequest) ProtoMessage() {}
 
 func (x *CreateSecretIDRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[70]
+	mi := &file_hizov1_hizo_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4561,7 +4680,7 @@ func (x *CreateSecretIDRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateSecretIDRequest.ProtoReflect.Descriptor instead.
 func (*CreateSecretIDRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{70}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *CreateSecretIDRequest) GetWorkload() string {
@@ -4595,7 +4714,7 @@ type CreateSecretIDResponse struct {
 
 func (x *CreateSecretIDResponse) Reset() {
 	*x = CreateSecretIDResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[71]
+	mi := &file_hizov1_hizo_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4607,7 +4726,7 @@ func (x *CreateSecretIDResponse) String() string {
 func (*CreateSecretIDResponse) ProtoMessage() {}
 
 func (x *CreateSecretIDResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[71]
+	mi := &file_hizov1_hizo_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4620,7 +4739,7 @@ func (x *CreateSecretIDResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateSecretIDResponse.ProtoReflect.Descriptor instead.
 func (*CreateSecretIDResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{71}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *CreateSecretIDResponse) GetSecretId() string {
@@ -4648,7 +4767,7 @@ type IssueCertificateRequest struct {
 
 func (x *IssueCertificateRequest) Reset() {
 	*x = IssueCertificateRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[72]
+	mi := &file_hizov1_hizo_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4660,7 +4779,7 @@ func (x *IssueCertificateRequest) String() string {
 func (*IssueCertificateRequest) ProtoMessage() {}
 
 func (x *IssueCertificateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[72]
+	mi := &file_hizov1_hizo_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4673,7 +4792,7 @@ func (x *IssueCertificateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IssueCertificateRequest.ProtoReflect.Descriptor instead.
 func (*IssueCertificateRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{72}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *IssueCertificateRequest) GetPrincipal() string {
@@ -4707,7 +4826,7 @@ type IssueCertificateResponse struct {
 
 func (x *IssueCertificateResponse) Reset() {
 	*x = IssueCertificateResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[73]
+	mi := &file_hizov1_hizo_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4719,7 +4838,7 @@ func (x *IssueCertificateResponse) String() string {
 func (*IssueCertificateResponse) ProtoMessage() {}
 
 func (x *IssueCertificateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[73]
+	mi := &file_hizov1_hizo_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4732,7 +4851,7 @@ func (x *IssueCertificateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IssueCertificateResponse.ProtoReflect.Descriptor instead.
 func (*IssueCertificateResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{73}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *IssueCertificateResponse) GetChainPem() []byte {
@@ -4758,7 +4877,7 @@ type RevokeTokensRequest struct {
 
 func (x *RevokeTokensRequest) Reset() {
 	*x = RevokeTokensRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[74]
+	mi := &file_hizov1_hizo_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4770,7 +4889,7 @@ func (x *RevokeTokensRequest) String() string {
 func (*RevokeTokensRequest) ProtoMessage() {}
 
 func (x *RevokeTokensRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[74]
+	mi := &file_hizov1_hizo_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4783,7 +4902,7 @@ func (x *RevokeTokensRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeTokensRequest.ProtoReflect.Descriptor instead.
 func (*RevokeTokensRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{74}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *RevokeTokensRequest) GetPrincipal() string {
@@ -4801,7 +4920,7 @@ type RevokeTokensResponse struct {
 
 func (x *RevokeTokensResponse) Reset() {
 	*x = RevokeTokensResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[75]
+	mi := &file_hizov1_hizo_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4813,7 +4932,7 @@ func (x *RevokeTokensResponse) String() string {
 func (*RevokeTokensResponse) ProtoMessage() {}
 
 func (x *RevokeTokensResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[75]
+	mi := &file_hizov1_hizo_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4826,7 +4945,7 @@ func (x *RevokeTokensResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeTokensResponse.ProtoReflect.Descriptor instead.
 func (*RevokeTokensResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{75}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{76}
 }
 
 type PutPolicyRequest struct {
@@ -4839,7 +4958,7 @@ type PutPolicyRequest struct {
 
 func (x *PutPolicyRequest) Reset() {
 	*x = PutPolicyRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[76]
+	mi := &file_hizov1_hizo_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4851,7 +4970,7 @@ func (x *PutPolicyRequest) String() string {
 func (*PutPolicyRequest) ProtoMessage() {}
 
 func (x *PutPolicyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[76]
+	mi := &file_hizov1_hizo_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4864,7 +4983,7 @@ func (x *PutPolicyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutPolicyRequest.ProtoReflect.Descriptor instead.
 func (*PutPolicyRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{76}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *PutPolicyRequest) GetName() string {
@@ -4895,7 +5014,7 @@ type Policy struct {
 
 func (x *Policy) Reset() {
 	*x = Policy{}
-	mi := &file_hizov1_hizo_proto_msgTypes[77]
+	mi := &file_hizov1_hizo_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4907,7 +5026,7 @@ func (x *Policy) String() string {
 func (*Policy) ProtoMessage() {}
 
 func (x *Policy) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[77]
+	mi := &file_hizov1_hizo_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4920,7 +5039,7 @@ func (x *Policy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Policy.ProtoReflect.Descriptor instead.
 func (*Policy) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{77}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *Policy) GetName() string {
@@ -4975,7 +5094,7 @@ type ListPoliciesRequest struct {
 
 func (x *ListPoliciesRequest) Reset() {
 	*x = ListPoliciesRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[78]
+	mi := &file_hizov1_hizo_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4987,7 +5106,7 @@ func (x *ListPoliciesRequest) String() string {
 func (*ListPoliciesRequest) ProtoMessage() {}
 
 func (x *ListPoliciesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[78]
+	mi := &file_hizov1_hizo_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5000,7 +5119,7 @@ func (x *ListPoliciesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPoliciesRequest.ProtoReflect.Descriptor instead.
 func (*ListPoliciesRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{78}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *ListPoliciesRequest) GetAfter() string {
@@ -5020,7 +5139,7 @@ type ListPoliciesResponse struct {
 
 func (x *ListPoliciesResponse) Reset() {
 	*x = ListPoliciesResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[79]
+	mi := &file_hizov1_hizo_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5032,7 +5151,7 @@ func (x *ListPoliciesResponse) String() string {
 func (*ListPoliciesResponse) ProtoMessage() {}
 
 func (x *ListPoliciesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[79]
+	mi := &file_hizov1_hizo_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5045,7 +5164,7 @@ func (x *ListPoliciesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPoliciesResponse.ProtoReflect.Descriptor instead.
 func (*ListPoliciesResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{79}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *ListPoliciesResponse) GetPolicies() []*Policy {
@@ -5071,7 +5190,7 @@ type GetPolicyRequest struct {
 
 func (x *GetPolicyRequest) Reset() {
 	*x = GetPolicyRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[80]
+	mi := &file_hizov1_hizo_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5083,7 +5202,7 @@ func (x *GetPolicyRequest) String() string {
 func (*GetPolicyRequest) ProtoMessage() {}
 
 func (x *GetPolicyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[80]
+	mi := &file_hizov1_hizo_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5096,7 +5215,7 @@ func (x *GetPolicyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPolicyRequest.ProtoReflect.Descriptor instead.
 func (*GetPolicyRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{80}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *GetPolicyRequest) GetName() string {
@@ -5115,7 +5234,7 @@ type DeletePolicyRequest struct {
 
 func (x *DeletePolicyRequest) Reset() {
 	*x = DeletePolicyRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[81]
+	mi := &file_hizov1_hizo_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5127,7 +5246,7 @@ func (x *DeletePolicyRequest) String() string {
 func (*DeletePolicyRequest) ProtoMessage() {}
 
 func (x *DeletePolicyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[81]
+	mi := &file_hizov1_hizo_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5140,7 +5259,7 @@ func (x *DeletePolicyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeletePolicyRequest.ProtoReflect.Descriptor instead.
 func (*DeletePolicyRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{81}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *DeletePolicyRequest) GetName() string {
@@ -5158,7 +5277,7 @@ type DeletePolicyResponse struct {
 
 func (x *DeletePolicyResponse) Reset() {
 	*x = DeletePolicyResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[82]
+	mi := &file_hizov1_hizo_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5170,7 +5289,7 @@ func (x *DeletePolicyResponse) String() string {
 func (*DeletePolicyResponse) ProtoMessage() {}
 
 func (x *DeletePolicyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[82]
+	mi := &file_hizov1_hizo_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5183,7 +5302,7 @@ func (x *DeletePolicyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeletePolicyResponse.ProtoReflect.Descriptor instead.
 func (*DeletePolicyResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{82}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{83}
 }
 
 type ExplainRequest struct {
@@ -5208,7 +5327,7 @@ type ExplainRequest struct {
 	// sink.cancel, sink.list, sink.resend, pipeline.create, pipeline.list, pipeline.show,
 	// pipeline.grant, pipeline.set, pipeline.delete, pipeline.key, pipeline.rotate-key,
 	// pipeline.revoke-encrypted, pipeline.reencrypt, audit.releases, vault.delegate, share.add,
-	// share.remove, share.list, vault.delete.
+	// share.remove, share.list, vault.delete, vault.max-age.
 	Action string `protobuf:"bytes,2,opt,name=action,proto3" json:"action,omitempty"`
 	// a vault ("ml"), secret ("ml/db"), field ("ml/db#password") or hizo:// reference; empty for the
 	// cluster itself
@@ -5220,7 +5339,7 @@ type ExplainRequest struct {
 
 func (x *ExplainRequest) Reset() {
 	*x = ExplainRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[83]
+	mi := &file_hizov1_hizo_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5232,7 +5351,7 @@ func (x *ExplainRequest) String() string {
 func (*ExplainRequest) ProtoMessage() {}
 
 func (x *ExplainRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[83]
+	mi := &file_hizov1_hizo_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5245,7 +5364,7 @@ func (x *ExplainRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainRequest.ProtoReflect.Descriptor instead.
 func (*ExplainRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{83}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *ExplainRequest) GetPrincipal() string {
@@ -5285,7 +5404,7 @@ type GetPermissionsRequest struct {
 
 func (x *GetPermissionsRequest) Reset() {
 	*x = GetPermissionsRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[84]
+	mi := &file_hizov1_hizo_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5297,7 +5416,7 @@ func (x *GetPermissionsRequest) String() string {
 func (*GetPermissionsRequest) ProtoMessage() {}
 
 func (x *GetPermissionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[84]
+	mi := &file_hizov1_hizo_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5310,7 +5429,7 @@ func (x *GetPermissionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPermissionsRequest.ProtoReflect.Descriptor instead.
 func (*GetPermissionsRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{84}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *GetPermissionsRequest) GetResources() []string {
@@ -5329,7 +5448,7 @@ type GetPermissionsResponse struct {
 
 func (x *GetPermissionsResponse) Reset() {
 	*x = GetPermissionsResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[85]
+	mi := &file_hizov1_hizo_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5341,7 +5460,7 @@ func (x *GetPermissionsResponse) String() string {
 func (*GetPermissionsResponse) ProtoMessage() {}
 
 func (x *GetPermissionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[85]
+	mi := &file_hizov1_hizo_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5354,7 +5473,7 @@ func (x *GetPermissionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPermissionsResponse.ProtoReflect.Descriptor instead.
 func (*GetPermissionsResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{85}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *GetPermissionsResponse) GetItems() []*GetPermissionsResponse_Item {
@@ -5378,7 +5497,7 @@ type ExplainResponse struct {
 
 func (x *ExplainResponse) Reset() {
 	*x = ExplainResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[86]
+	mi := &file_hizov1_hizo_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5390,7 +5509,7 @@ func (x *ExplainResponse) String() string {
 func (*ExplainResponse) ProtoMessage() {}
 
 func (x *ExplainResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[86]
+	mi := &file_hizov1_hizo_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5403,7 +5522,7 @@ func (x *ExplainResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainResponse.ProtoReflect.Descriptor instead.
 func (*ExplainResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{86}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *ExplainResponse) GetAllowed() bool {
@@ -5469,7 +5588,7 @@ type AuditRecord struct {
 
 func (x *AuditRecord) Reset() {
 	*x = AuditRecord{}
-	mi := &file_hizov1_hizo_proto_msgTypes[87]
+	mi := &file_hizov1_hizo_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5481,7 +5600,7 @@ func (x *AuditRecord) String() string {
 func (*AuditRecord) ProtoMessage() {}
 
 func (x *AuditRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[87]
+	mi := &file_hizov1_hizo_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5494,7 +5613,7 @@ func (x *AuditRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditRecord.ProtoReflect.Descriptor instead.
 func (*AuditRecord) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{87}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *AuditRecord) GetSequence() uint64 {
@@ -5622,7 +5741,7 @@ type TailRequest struct {
 
 func (x *TailRequest) Reset() {
 	*x = TailRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[88]
+	mi := &file_hizov1_hizo_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5634,7 +5753,7 @@ func (x *TailRequest) String() string {
 func (*TailRequest) ProtoMessage() {}
 
 func (x *TailRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[88]
+	mi := &file_hizov1_hizo_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5647,7 +5766,7 @@ func (x *TailRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TailRequest.ProtoReflect.Descriptor instead.
 func (*TailRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{88}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *TailRequest) GetFrom() uint64 {
@@ -5694,7 +5813,7 @@ type SearchRequest struct {
 
 func (x *SearchRequest) Reset() {
 	*x = SearchRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[89]
+	mi := &file_hizov1_hizo_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5706,7 +5825,7 @@ func (x *SearchRequest) String() string {
 func (*SearchRequest) ProtoMessage() {}
 
 func (x *SearchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[89]
+	mi := &file_hizov1_hizo_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5719,7 +5838,7 @@ func (x *SearchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SearchRequest.ProtoReflect.Descriptor instead.
 func (*SearchRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{89}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *SearchRequest) GetAsPipeline() string {
@@ -5820,7 +5939,7 @@ type SearchResponse struct {
 
 func (x *SearchResponse) Reset() {
 	*x = SearchResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[90]
+	mi := &file_hizov1_hizo_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5832,7 +5951,7 @@ func (x *SearchResponse) String() string {
 func (*SearchResponse) ProtoMessage() {}
 
 func (x *SearchResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[90]
+	mi := &file_hizov1_hizo_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5845,7 +5964,7 @@ func (x *SearchResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SearchResponse.ProtoReflect.Descriptor instead.
 func (*SearchResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{90}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *SearchResponse) GetRecords() []*AuditRecord {
@@ -5902,7 +6021,7 @@ type AuditGap struct {
 
 func (x *AuditGap) Reset() {
 	*x = AuditGap{}
-	mi := &file_hizov1_hizo_proto_msgTypes[91]
+	mi := &file_hizov1_hizo_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5914,7 +6033,7 @@ func (x *AuditGap) String() string {
 func (*AuditGap) ProtoMessage() {}
 
 func (x *AuditGap) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[91]
+	mi := &file_hizov1_hizo_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5927,7 +6046,7 @@ func (x *AuditGap) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditGap.ProtoReflect.Descriptor instead.
 func (*AuditGap) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{91}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *AuditGap) GetFirstSequence() uint64 {
@@ -5964,7 +6083,7 @@ type WhoRequest struct {
 
 func (x *WhoRequest) Reset() {
 	*x = WhoRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[92]
+	mi := &file_hizov1_hizo_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5976,7 +6095,7 @@ func (x *WhoRequest) String() string {
 func (*WhoRequest) ProtoMessage() {}
 
 func (x *WhoRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[92]
+	mi := &file_hizov1_hizo_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5989,7 +6108,7 @@ func (x *WhoRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhoRequest.ProtoReflect.Descriptor instead.
 func (*WhoRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{92}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *WhoRequest) GetResource() string {
@@ -6074,7 +6193,7 @@ type WhoResponse struct {
 
 func (x *WhoResponse) Reset() {
 	*x = WhoResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[93]
+	mi := &file_hizov1_hizo_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6086,7 +6205,7 @@ func (x *WhoResponse) String() string {
 func (*WhoResponse) ProtoMessage() {}
 
 func (x *WhoResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[93]
+	mi := &file_hizov1_hizo_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6099,7 +6218,7 @@ func (x *WhoResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhoResponse.ProtoReflect.Descriptor instead.
 func (*WhoResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{93}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *WhoResponse) GetReleases() []*Release {
@@ -6155,7 +6274,7 @@ type Release struct {
 
 func (x *Release) Reset() {
 	*x = Release{}
-	mi := &file_hizov1_hizo_proto_msgTypes[94]
+	mi := &file_hizov1_hizo_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6167,7 +6286,7 @@ func (x *Release) String() string {
 func (*Release) ProtoMessage() {}
 
 func (x *Release) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[94]
+	mi := &file_hizov1_hizo_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6180,7 +6299,7 @@ func (x *Release) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Release.ProtoReflect.Descriptor instead.
 func (*Release) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{94}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *Release) GetSequence() uint64 {
@@ -6283,7 +6402,7 @@ type WhatRequest struct {
 
 func (x *WhatRequest) Reset() {
 	*x = WhatRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[95]
+	mi := &file_hizov1_hizo_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6295,7 +6414,7 @@ func (x *WhatRequest) String() string {
 func (*WhatRequest) ProtoMessage() {}
 
 func (x *WhatRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[95]
+	mi := &file_hizov1_hizo_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6308,7 +6427,7 @@ func (x *WhatRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhatRequest.ProtoReflect.Descriptor instead.
 func (*WhatRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{95}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *WhatRequest) GetPrincipal() string {
@@ -6372,7 +6491,7 @@ type WhatResponse struct {
 
 func (x *WhatResponse) Reset() {
 	*x = WhatResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[96]
+	mi := &file_hizov1_hizo_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6384,7 +6503,7 @@ func (x *WhatResponse) String() string {
 func (*WhatResponse) ProtoMessage() {}
 
 func (x *WhatResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[96]
+	mi := &file_hizov1_hizo_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6397,7 +6516,7 @@ func (x *WhatResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhatResponse.ProtoReflect.Descriptor instead.
 func (*WhatResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{96}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *WhatResponse) GetValues() []*ReceivedValue {
@@ -6456,7 +6575,7 @@ type ReceivedValue struct {
 
 func (x *ReceivedValue) Reset() {
 	*x = ReceivedValue{}
-	mi := &file_hizov1_hizo_proto_msgTypes[97]
+	mi := &file_hizov1_hizo_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6468,7 +6587,7 @@ func (x *ReceivedValue) String() string {
 func (*ReceivedValue) ProtoMessage() {}
 
 func (x *ReceivedValue) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[97]
+	mi := &file_hizov1_hizo_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6481,7 +6600,7 @@ func (x *ReceivedValue) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReceivedValue.ProtoReflect.Descriptor instead.
 func (*ReceivedValue) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{97}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *ReceivedValue) GetKey() string {
@@ -6529,7 +6648,7 @@ type ExportRequest struct {
 
 func (x *ExportRequest) Reset() {
 	*x = ExportRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[98]
+	mi := &file_hizov1_hizo_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6541,7 +6660,7 @@ func (x *ExportRequest) String() string {
 func (*ExportRequest) ProtoMessage() {}
 
 func (x *ExportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[98]
+	mi := &file_hizov1_hizo_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6554,7 +6673,7 @@ func (x *ExportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportRequest.ProtoReflect.Descriptor instead.
 func (*ExportRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{98}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *ExportRequest) GetFrom() uint64 {
@@ -6580,7 +6699,7 @@ type ExportChunk struct {
 
 func (x *ExportChunk) Reset() {
 	*x = ExportChunk{}
-	mi := &file_hizov1_hizo_proto_msgTypes[99]
+	mi := &file_hizov1_hizo_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6592,7 +6711,7 @@ func (x *ExportChunk) String() string {
 func (*ExportChunk) ProtoMessage() {}
 
 func (x *ExportChunk) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[99]
+	mi := &file_hizov1_hizo_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6605,7 +6724,7 @@ func (x *ExportChunk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportChunk.ProtoReflect.Descriptor instead.
 func (*ExportChunk) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{99}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *ExportChunk) GetData() []byte {
@@ -6624,7 +6743,7 @@ type ProveRequest struct {
 
 func (x *ProveRequest) Reset() {
 	*x = ProveRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[100]
+	mi := &file_hizov1_hizo_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6636,7 +6755,7 @@ func (x *ProveRequest) String() string {
 func (*ProveRequest) ProtoMessage() {}
 
 func (x *ProveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[100]
+	mi := &file_hizov1_hizo_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6649,7 +6768,7 @@ func (x *ProveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProveRequest.ProtoReflect.Descriptor instead.
 func (*ProveRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{100}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *ProveRequest) GetSequence() uint64 {
@@ -6671,7 +6790,7 @@ type ProveResponse struct {
 
 func (x *ProveResponse) Reset() {
 	*x = ProveResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[101]
+	mi := &file_hizov1_hizo_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6683,7 +6802,7 @@ func (x *ProveResponse) String() string {
 func (*ProveResponse) ProtoMessage() {}
 
 func (x *ProveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[101]
+	mi := &file_hizov1_hizo_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6696,7 +6815,7 @@ func (x *ProveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProveResponse.ProtoReflect.Descriptor instead.
 func (*ProveResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{101}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *ProveResponse) GetRecord() *AuditRecord {
@@ -6735,7 +6854,7 @@ type CheckpointRequest struct {
 
 func (x *CheckpointRequest) Reset() {
 	*x = CheckpointRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[102]
+	mi := &file_hizov1_hizo_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6747,7 +6866,7 @@ func (x *CheckpointRequest) String() string {
 func (*CheckpointRequest) ProtoMessage() {}
 
 func (x *CheckpointRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[102]
+	mi := &file_hizov1_hizo_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6760,7 +6879,7 @@ func (x *CheckpointRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckpointRequest.ProtoReflect.Descriptor instead.
 func (*CheckpointRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{102}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{103}
 }
 
 type CheckpointResponse struct {
@@ -6774,7 +6893,7 @@ type CheckpointResponse struct {
 
 func (x *CheckpointResponse) Reset() {
 	*x = CheckpointResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[103]
+	mi := &file_hizov1_hizo_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6786,7 +6905,7 @@ func (x *CheckpointResponse) String() string {
 func (*CheckpointResponse) ProtoMessage() {}
 
 func (x *CheckpointResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[103]
+	mi := &file_hizov1_hizo_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6799,7 +6918,7 @@ func (x *CheckpointResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckpointResponse.ProtoReflect.Descriptor instead.
 func (*CheckpointResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{103}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *CheckpointResponse) GetCheckpoint() string {
@@ -6838,7 +6957,7 @@ type InitRequest struct {
 
 func (x *InitRequest) Reset() {
 	*x = InitRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[104]
+	mi := &file_hizov1_hizo_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6850,7 +6969,7 @@ func (x *InitRequest) String() string {
 func (*InitRequest) ProtoMessage() {}
 
 func (x *InitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[104]
+	mi := &file_hizov1_hizo_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6863,7 +6982,7 @@ func (x *InitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InitRequest.ProtoReflect.Descriptor instead.
 func (*InitRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{104}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *InitRequest) GetBootstrapToken() string {
@@ -6923,7 +7042,7 @@ type InitResponse struct {
 
 func (x *InitResponse) Reset() {
 	*x = InitResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[105]
+	mi := &file_hizov1_hizo_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6935,7 +7054,7 @@ func (x *InitResponse) String() string {
 func (*InitResponse) ProtoMessage() {}
 
 func (x *InitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[105]
+	mi := &file_hizov1_hizo_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6948,7 +7067,7 @@ func (x *InitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InitResponse.ProtoReflect.Descriptor instead.
 func (*InitResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{105}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *InitResponse) GetClusterId() string {
@@ -7008,7 +7127,7 @@ type StatusRequest struct {
 
 func (x *StatusRequest) Reset() {
 	*x = StatusRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[106]
+	mi := &file_hizov1_hizo_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7020,7 +7139,7 @@ func (x *StatusRequest) String() string {
 func (*StatusRequest) ProtoMessage() {}
 
 func (x *StatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[106]
+	mi := &file_hizov1_hizo_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7033,7 +7152,7 @@ func (x *StatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusRequest.ProtoReflect.Descriptor instead.
 func (*StatusRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{106}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{107}
 }
 
 type StatusResponse struct {
@@ -7069,7 +7188,7 @@ type StatusResponse struct {
 
 func (x *StatusResponse) Reset() {
 	*x = StatusResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[107]
+	mi := &file_hizov1_hizo_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7081,7 +7200,7 @@ func (x *StatusResponse) String() string {
 func (*StatusResponse) ProtoMessage() {}
 
 func (x *StatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[107]
+	mi := &file_hizov1_hizo_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7094,7 +7213,7 @@ func (x *StatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusResponse.ProtoReflect.Descriptor instead.
 func (*StatusResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{107}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *StatusResponse) GetNodeId() string {
@@ -7259,7 +7378,7 @@ type MembersRequest struct {
 
 func (x *MembersRequest) Reset() {
 	*x = MembersRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[108]
+	mi := &file_hizov1_hizo_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7271,7 +7390,7 @@ func (x *MembersRequest) String() string {
 func (*MembersRequest) ProtoMessage() {}
 
 func (x *MembersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[108]
+	mi := &file_hizov1_hizo_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7284,7 +7403,7 @@ func (x *MembersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MembersRequest.ProtoReflect.Descriptor instead.
 func (*MembersRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{108}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{109}
 }
 
 type MembersResponse struct {
@@ -7297,7 +7416,7 @@ type MembersResponse struct {
 
 func (x *MembersResponse) Reset() {
 	*x = MembersResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[109]
+	mi := &file_hizov1_hizo_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7309,7 +7428,7 @@ func (x *MembersResponse) String() string {
 func (*MembersResponse) ProtoMessage() {}
 
 func (x *MembersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[109]
+	mi := &file_hizov1_hizo_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7322,7 +7441,7 @@ func (x *MembersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MembersResponse.ProtoReflect.Descriptor instead.
 func (*MembersResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{109}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *MembersResponse) GetMembers() []*Member {
@@ -7364,7 +7483,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_hizov1_hizo_proto_msgTypes[110]
+	mi := &file_hizov1_hizo_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7376,7 +7495,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[110]
+	mi := &file_hizov1_hizo_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7389,7 +7508,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{110}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *Member) GetId() string {
@@ -7513,7 +7632,7 @@ type PromoteRequest struct {
 
 func (x *PromoteRequest) Reset() {
 	*x = PromoteRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[111]
+	mi := &file_hizov1_hizo_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7525,7 +7644,7 @@ func (x *PromoteRequest) String() string {
 func (*PromoteRequest) ProtoMessage() {}
 
 func (x *PromoteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[111]
+	mi := &file_hizov1_hizo_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7538,7 +7657,7 @@ func (x *PromoteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PromoteRequest.ProtoReflect.Descriptor instead.
 func (*PromoteRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{111}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *PromoteRequest) GetNode() string {
@@ -7557,7 +7676,7 @@ type DemoteRequest struct {
 
 func (x *DemoteRequest) Reset() {
 	*x = DemoteRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[112]
+	mi := &file_hizov1_hizo_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7569,7 +7688,7 @@ func (x *DemoteRequest) String() string {
 func (*DemoteRequest) ProtoMessage() {}
 
 func (x *DemoteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[112]
+	mi := &file_hizov1_hizo_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7582,7 +7701,7 @@ func (x *DemoteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DemoteRequest.ProtoReflect.Descriptor instead.
 func (*DemoteRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{112}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *DemoteRequest) GetNode() string {
@@ -7603,7 +7722,7 @@ type AttestRequest struct {
 
 func (x *AttestRequest) Reset() {
 	*x = AttestRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[113]
+	mi := &file_hizov1_hizo_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7615,7 +7734,7 @@ func (x *AttestRequest) String() string {
 func (*AttestRequest) ProtoMessage() {}
 
 func (x *AttestRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[113]
+	mi := &file_hizov1_hizo_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7628,7 +7747,7 @@ func (x *AttestRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AttestRequest.ProtoReflect.Descriptor instead.
 func (*AttestRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{113}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *AttestRequest) GetNode() string {
@@ -7663,7 +7782,7 @@ type AttestResponse struct {
 
 func (x *AttestResponse) Reset() {
 	*x = AttestResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[114]
+	mi := &file_hizov1_hizo_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7675,7 +7794,7 @@ func (x *AttestResponse) String() string {
 func (*AttestResponse) ProtoMessage() {}
 
 func (x *AttestResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[114]
+	mi := &file_hizov1_hizo_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7688,7 +7807,7 @@ func (x *AttestResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AttestResponse.ProtoReflect.Descriptor instead.
 func (*AttestResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{114}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *AttestResponse) GetKeyFingerprint() string {
@@ -7757,7 +7876,7 @@ type TransferLeaderRequest struct {
 
 func (x *TransferLeaderRequest) Reset() {
 	*x = TransferLeaderRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[115]
+	mi := &file_hizov1_hizo_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7769,7 +7888,7 @@ func (x *TransferLeaderRequest) String() string {
 func (*TransferLeaderRequest) ProtoMessage() {}
 
 func (x *TransferLeaderRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[115]
+	mi := &file_hizov1_hizo_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7782,7 +7901,7 @@ func (x *TransferLeaderRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeaderRequest.ProtoReflect.Descriptor instead.
 func (*TransferLeaderRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{115}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{116}
 }
 
 func (x *TransferLeaderRequest) GetNode() string {
@@ -7802,7 +7921,7 @@ type TransferLeaderResponse struct {
 
 func (x *TransferLeaderResponse) Reset() {
 	*x = TransferLeaderResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[116]
+	mi := &file_hizov1_hizo_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7814,7 +7933,7 @@ func (x *TransferLeaderResponse) String() string {
 func (*TransferLeaderResponse) ProtoMessage() {}
 
 func (x *TransferLeaderResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[116]
+	mi := &file_hizov1_hizo_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7827,7 +7946,7 @@ func (x *TransferLeaderResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeaderResponse.ProtoReflect.Descriptor instead.
 func (*TransferLeaderResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{116}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{117}
 }
 
 func (x *TransferLeaderResponse) GetLeaderId() string {
@@ -7853,7 +7972,7 @@ type CorrectTimeRequest struct {
 
 func (x *CorrectTimeRequest) Reset() {
 	*x = CorrectTimeRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[117]
+	mi := &file_hizov1_hizo_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7865,7 +7984,7 @@ func (x *CorrectTimeRequest) String() string {
 func (*CorrectTimeRequest) ProtoMessage() {}
 
 func (x *CorrectTimeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[117]
+	mi := &file_hizov1_hizo_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7878,7 +7997,7 @@ func (x *CorrectTimeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CorrectTimeRequest.ProtoReflect.Descriptor instead.
 func (*CorrectTimeRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{117}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{118}
 }
 
 func (x *CorrectTimeRequest) GetReason() string {
@@ -7898,7 +8017,7 @@ type CorrectTimeResponse struct {
 
 func (x *CorrectTimeResponse) Reset() {
 	*x = CorrectTimeResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[118]
+	mi := &file_hizov1_hizo_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7910,7 +8029,7 @@ func (x *CorrectTimeResponse) String() string {
 func (*CorrectTimeResponse) ProtoMessage() {}
 
 func (x *CorrectTimeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[118]
+	mi := &file_hizov1_hizo_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7923,7 +8042,7 @@ func (x *CorrectTimeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CorrectTimeResponse.ProtoReflect.Descriptor instead.
 func (*CorrectTimeResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{118}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{119}
 }
 
 func (x *CorrectTimeResponse) GetBeforeUnixMs() int64 {
@@ -7948,7 +8067,7 @@ type GetMembershipRequest struct {
 
 func (x *GetMembershipRequest) Reset() {
 	*x = GetMembershipRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[119]
+	mi := &file_hizov1_hizo_proto_msgTypes[120]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7960,7 +8079,7 @@ func (x *GetMembershipRequest) String() string {
 func (*GetMembershipRequest) ProtoMessage() {}
 
 func (x *GetMembershipRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[119]
+	mi := &file_hizov1_hizo_proto_msgTypes[120]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7973,7 +8092,7 @@ func (x *GetMembershipRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetMembershipRequest.ProtoReflect.Descriptor instead.
 func (*GetMembershipRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{119}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{120}
 }
 
 type MembershipSettings struct {
@@ -7987,7 +8106,7 @@ type MembershipSettings struct {
 
 func (x *MembershipSettings) Reset() {
 	*x = MembershipSettings{}
-	mi := &file_hizov1_hizo_proto_msgTypes[120]
+	mi := &file_hizov1_hizo_proto_msgTypes[121]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7999,7 +8118,7 @@ func (x *MembershipSettings) String() string {
 func (*MembershipSettings) ProtoMessage() {}
 
 func (x *MembershipSettings) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[120]
+	mi := &file_hizov1_hizo_proto_msgTypes[121]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8012,7 +8131,7 @@ func (x *MembershipSettings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MembershipSettings.ProtoReflect.Descriptor instead.
 func (*MembershipSettings) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{120}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{121}
 }
 
 func (x *MembershipSettings) GetStabilizeMs() int64 {
@@ -8046,7 +8165,7 @@ type SetMembershipRequest struct {
 
 func (x *SetMembershipRequest) Reset() {
 	*x = SetMembershipRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[121]
+	mi := &file_hizov1_hizo_proto_msgTypes[122]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8058,7 +8177,7 @@ func (x *SetMembershipRequest) String() string {
 func (*SetMembershipRequest) ProtoMessage() {}
 
 func (x *SetMembershipRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[121]
+	mi := &file_hizov1_hizo_proto_msgTypes[122]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8071,7 +8190,7 @@ func (x *SetMembershipRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetMembershipRequest.ProtoReflect.Descriptor instead.
 func (*SetMembershipRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{121}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{122}
 }
 
 func (x *SetMembershipRequest) GetStabilizeMs() int64 {
@@ -8097,7 +8216,7 @@ type UnsealRequest struct {
 
 func (x *UnsealRequest) Reset() {
 	*x = UnsealRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[122]
+	mi := &file_hizov1_hizo_proto_msgTypes[123]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8109,7 +8228,7 @@ func (x *UnsealRequest) String() string {
 func (*UnsealRequest) ProtoMessage() {}
 
 func (x *UnsealRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[122]
+	mi := &file_hizov1_hizo_proto_msgTypes[123]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8122,7 +8241,7 @@ func (x *UnsealRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnsealRequest.ProtoReflect.Descriptor instead.
 func (*UnsealRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{122}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{123}
 }
 
 func (x *UnsealRequest) GetShare() string {
@@ -8143,7 +8262,7 @@ type UnsealResponse struct {
 
 func (x *UnsealResponse) Reset() {
 	*x = UnsealResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[123]
+	mi := &file_hizov1_hizo_proto_msgTypes[124]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8155,7 +8274,7 @@ func (x *UnsealResponse) String() string {
 func (*UnsealResponse) ProtoMessage() {}
 
 func (x *UnsealResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[123]
+	mi := &file_hizov1_hizo_proto_msgTypes[124]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8168,7 +8287,7 @@ func (x *UnsealResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnsealResponse.ProtoReflect.Descriptor instead.
 func (*UnsealResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{123}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{124}
 }
 
 func (x *UnsealResponse) GetSealed() bool {
@@ -8205,7 +8324,7 @@ type ApproveAccessRequest struct {
 
 func (x *ApproveAccessRequest) Reset() {
 	*x = ApproveAccessRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[124]
+	mi := &file_hizov1_hizo_proto_msgTypes[125]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8217,7 +8336,7 @@ func (x *ApproveAccessRequest) String() string {
 func (*ApproveAccessRequest) ProtoMessage() {}
 
 func (x *ApproveAccessRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[124]
+	mi := &file_hizov1_hizo_proto_msgTypes[125]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8230,7 +8349,7 @@ func (x *ApproveAccessRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApproveAccessRequest.ProtoReflect.Descriptor instead.
 func (*ApproveAccessRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{124}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{125}
 }
 
 func (x *ApproveAccessRequest) GetCodeHash() []byte {
@@ -8266,7 +8385,7 @@ type ApproveAccessResponse struct {
 
 func (x *ApproveAccessResponse) Reset() {
 	*x = ApproveAccessResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[125]
+	mi := &file_hizov1_hizo_proto_msgTypes[126]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8278,7 +8397,7 @@ func (x *ApproveAccessResponse) String() string {
 func (*ApproveAccessResponse) ProtoMessage() {}
 
 func (x *ApproveAccessResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[125]
+	mi := &file_hizov1_hizo_proto_msgTypes[126]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8291,7 +8410,7 @@ func (x *ApproveAccessResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApproveAccessResponse.ProtoReflect.Descriptor instead.
 func (*ApproveAccessResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{125}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{126}
 }
 
 func (x *ApproveAccessResponse) GetHave() uint32 {
@@ -8330,7 +8449,7 @@ type SealRequest struct {
 
 func (x *SealRequest) Reset() {
 	*x = SealRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[126]
+	mi := &file_hizov1_hizo_proto_msgTypes[127]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8342,7 +8461,7 @@ func (x *SealRequest) String() string {
 func (*SealRequest) ProtoMessage() {}
 
 func (x *SealRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[126]
+	mi := &file_hizov1_hizo_proto_msgTypes[127]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8355,7 +8474,7 @@ func (x *SealRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SealRequest.ProtoReflect.Descriptor instead.
 func (*SealRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{126}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{127}
 }
 
 type SealResponse struct {
@@ -8366,7 +8485,7 @@ type SealResponse struct {
 
 func (x *SealResponse) Reset() {
 	*x = SealResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[127]
+	mi := &file_hizov1_hizo_proto_msgTypes[128]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8378,7 +8497,7 @@ func (x *SealResponse) String() string {
 func (*SealResponse) ProtoMessage() {}
 
 func (x *SealResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[127]
+	mi := &file_hizov1_hizo_proto_msgTypes[128]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8391,7 +8510,7 @@ func (x *SealResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SealResponse.ProtoReflect.Descriptor instead.
 func (*SealResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{127}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{128}
 }
 
 type JoinTokenRequest struct {
@@ -8406,7 +8525,7 @@ type JoinTokenRequest struct {
 
 func (x *JoinTokenRequest) Reset() {
 	*x = JoinTokenRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[128]
+	mi := &file_hizov1_hizo_proto_msgTypes[129]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8418,7 +8537,7 @@ func (x *JoinTokenRequest) String() string {
 func (*JoinTokenRequest) ProtoMessage() {}
 
 func (x *JoinTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[128]
+	mi := &file_hizov1_hizo_proto_msgTypes[129]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8431,7 +8550,7 @@ func (x *JoinTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinTokenRequest.ProtoReflect.Descriptor instead.
 func (*JoinTokenRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{128}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{129}
 }
 
 func (x *JoinTokenRequest) GetNode() string {
@@ -8472,7 +8591,7 @@ type JoinTokenResponse struct {
 
 func (x *JoinTokenResponse) Reset() {
 	*x = JoinTokenResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[129]
+	mi := &file_hizov1_hizo_proto_msgTypes[130]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8484,7 +8603,7 @@ func (x *JoinTokenResponse) String() string {
 func (*JoinTokenResponse) ProtoMessage() {}
 
 func (x *JoinTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[129]
+	mi := &file_hizov1_hizo_proto_msgTypes[130]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8497,7 +8616,7 @@ func (x *JoinTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinTokenResponse.ProtoReflect.Descriptor instead.
 func (*JoinTokenResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{129}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{130}
 }
 
 func (x *JoinTokenResponse) GetToken() string {
@@ -8524,7 +8643,7 @@ type ApproveRequest struct {
 
 func (x *ApproveRequest) Reset() {
 	*x = ApproveRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[130]
+	mi := &file_hizov1_hizo_proto_msgTypes[131]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8536,7 +8655,7 @@ func (x *ApproveRequest) String() string {
 func (*ApproveRequest) ProtoMessage() {}
 
 func (x *ApproveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[130]
+	mi := &file_hizov1_hizo_proto_msgTypes[131]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8549,7 +8668,7 @@ func (x *ApproveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApproveRequest.ProtoReflect.Descriptor instead.
 func (*ApproveRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{130}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{131}
 }
 
 func (x *ApproveRequest) GetNode() string {
@@ -8576,7 +8695,7 @@ type QuarantineRequest struct {
 
 func (x *QuarantineRequest) Reset() {
 	*x = QuarantineRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[131]
+	mi := &file_hizov1_hizo_proto_msgTypes[132]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8588,7 +8707,7 @@ func (x *QuarantineRequest) String() string {
 func (*QuarantineRequest) ProtoMessage() {}
 
 func (x *QuarantineRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[131]
+	mi := &file_hizov1_hizo_proto_msgTypes[132]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8601,7 +8720,7 @@ func (x *QuarantineRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuarantineRequest.ProtoReflect.Descriptor instead.
 func (*QuarantineRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{131}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{132}
 }
 
 func (x *QuarantineRequest) GetNode() string {
@@ -8627,7 +8746,7 @@ type RemoveRequest struct {
 
 func (x *RemoveRequest) Reset() {
 	*x = RemoveRequest{}
-	mi := &file_hizov1_hizo_proto_msgTypes[132]
+	mi := &file_hizov1_hizo_proto_msgTypes[133]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8639,7 +8758,7 @@ func (x *RemoveRequest) String() string {
 func (*RemoveRequest) ProtoMessage() {}
 
 func (x *RemoveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[132]
+	mi := &file_hizov1_hizo_proto_msgTypes[133]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8652,7 +8771,7 @@ func (x *RemoveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveRequest.ProtoReflect.Descriptor instead.
 func (*RemoveRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{132}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{133}
 }
 
 func (x *RemoveRequest) GetNode() string {
@@ -8670,7 +8789,7 @@ type RemoveResponse struct {
 
 func (x *RemoveResponse) Reset() {
 	*x = RemoveResponse{}
-	mi := &file_hizov1_hizo_proto_msgTypes[133]
+	mi := &file_hizov1_hizo_proto_msgTypes[134]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8682,7 +8801,7 @@ func (x *RemoveResponse) String() string {
 func (*RemoveResponse) ProtoMessage() {}
 
 func (x *RemoveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[133]
+	mi := &file_hizov1_hizo_proto_msgTypes[134]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8695,7 +8814,7 @@ func (x *RemoveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveResponse.ProtoReflect.Descriptor instead.
 func (*RemoveResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{133}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{134}
 }
 
 type FieldsRequest_Ref struct {
@@ -8709,7 +8828,7 @@ type FieldsRequest_Ref struct {
 
 func (x *FieldsRequest_Ref) Reset() {
 	*x = FieldsRequest_Ref{}
-	mi := &file_hizov1_hizo_proto_msgTypes[139]
+	mi := &file_hizov1_hizo_proto_msgTypes[140]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8721,7 +8840,7 @@ func (x *FieldsRequest_Ref) String() string {
 func (*FieldsRequest_Ref) ProtoMessage() {}
 
 func (x *FieldsRequest_Ref) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[139]
+	mi := &file_hizov1_hizo_proto_msgTypes[140]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8734,7 +8853,7 @@ func (x *FieldsRequest_Ref) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FieldsRequest_Ref.ProtoReflect.Descriptor instead.
 func (*FieldsRequest_Ref) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{28, 0}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{29, 0}
 }
 
 func (x *FieldsRequest_Ref) GetVault() string {
@@ -8764,14 +8883,18 @@ type FieldsResponse_Field struct {
 	// One group number per requested version, in request order. 0 means that the version lacks this
 	// field. With FieldsRequest.compare, versions with equal values share a number, starting at 1.
 	// Without it, all other entries are 1.
-	Groups        []uint32 `protobuf:"varint,2,rep,packed,name=groups,proto3" json:"groups,omitempty"`
+	Groups []uint32 `protobuf:"varint,2,rep,packed,name=groups,proto3" json:"groups,omitempty"`
+	// The remaining fields describe the field in the last requested version that has it.
+	ChangedUnix   int64  `protobuf:"varint,3,opt,name=changed_unix,json=changedUnix,proto3" json:"changed_unix,omitempty"` // when the field got this value
+	ExpiresUnix   int64  `protobuf:"varint,4,opt,name=expires_unix,json=expiresUnix,proto3" json:"expires_unix,omitempty"` // 0 if the field has no expiry date
+	Due           string `protobuf:"bytes,5,opt,name=due,proto3" json:"due,omitempty"`                                     // See ListSecretsResponse.Item.due. Empty or one of: expired, old, soon.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *FieldsResponse_Field) Reset() {
 	*x = FieldsResponse_Field{}
-	mi := &file_hizov1_hizo_proto_msgTypes[140]
+	mi := &file_hizov1_hizo_proto_msgTypes[141]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8783,7 +8906,7 @@ func (x *FieldsResponse_Field) String() string {
 func (*FieldsResponse_Field) ProtoMessage() {}
 
 func (x *FieldsResponse_Field) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[140]
+	mi := &file_hizov1_hizo_proto_msgTypes[141]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8796,7 +8919,7 @@ func (x *FieldsResponse_Field) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FieldsResponse_Field.ProtoReflect.Descriptor instead.
 func (*FieldsResponse_Field) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{29, 0}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{30, 0}
 }
 
 func (x *FieldsResponse_Field) GetName() string {
@@ -8813,6 +8936,27 @@ func (x *FieldsResponse_Field) GetGroups() []uint32 {
 	return nil
 }
 
+func (x *FieldsResponse_Field) GetChangedUnix() int64 {
+	if x != nil {
+		return x.ChangedUnix
+	}
+	return 0
+}
+
+func (x *FieldsResponse_Field) GetExpiresUnix() int64 {
+	if x != nil {
+		return x.ExpiresUnix
+	}
+	return 0
+}
+
+func (x *FieldsResponse_Field) GetDue() string {
+	if x != nil {
+		return x.Due
+	}
+	return ""
+}
+
 type InjectRequest_Ref struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`      // Required.
@@ -8825,7 +8969,7 @@ type InjectRequest_Ref struct {
 
 func (x *InjectRequest_Ref) Reset() {
 	*x = InjectRequest_Ref{}
-	mi := &file_hizov1_hizo_proto_msgTypes[143]
+	mi := &file_hizov1_hizo_proto_msgTypes[144]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8837,7 +8981,7 @@ func (x *InjectRequest_Ref) String() string {
 func (*InjectRequest_Ref) ProtoMessage() {}
 
 func (x *InjectRequest_Ref) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[143]
+	mi := &file_hizov1_hizo_proto_msgTypes[144]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8850,7 +8994,7 @@ func (x *InjectRequest_Ref) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InjectRequest_Ref.ProtoReflect.Descriptor instead.
 func (*InjectRequest_Ref) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{33, 0}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{34, 0}
 }
 
 func (x *InjectRequest_Ref) GetVault() string {
@@ -8891,7 +9035,7 @@ type InjectRequest_EncryptedVariable struct {
 
 func (x *InjectRequest_EncryptedVariable) Reset() {
 	*x = InjectRequest_EncryptedVariable{}
-	mi := &file_hizov1_hizo_proto_msgTypes[144]
+	mi := &file_hizov1_hizo_proto_msgTypes[145]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8903,7 +9047,7 @@ func (x *InjectRequest_EncryptedVariable) String() string {
 func (*InjectRequest_EncryptedVariable) ProtoMessage() {}
 
 func (x *InjectRequest_EncryptedVariable) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[144]
+	mi := &file_hizov1_hizo_proto_msgTypes[145]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8916,7 +9060,7 @@ func (x *InjectRequest_EncryptedVariable) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InjectRequest_EncryptedVariable.ProtoReflect.Descriptor instead.
 func (*InjectRequest_EncryptedVariable) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{33, 1}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{34, 1}
 }
 
 func (x *InjectRequest_EncryptedVariable) GetName() string {
@@ -8947,7 +9091,7 @@ type InjectRequest_Whole struct {
 
 func (x *InjectRequest_Whole) Reset() {
 	*x = InjectRequest_Whole{}
-	mi := &file_hizov1_hizo_proto_msgTypes[145]
+	mi := &file_hizov1_hizo_proto_msgTypes[146]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8959,7 +9103,7 @@ func (x *InjectRequest_Whole) String() string {
 func (*InjectRequest_Whole) ProtoMessage() {}
 
 func (x *InjectRequest_Whole) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[145]
+	mi := &file_hizov1_hizo_proto_msgTypes[146]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8972,7 +9116,7 @@ func (x *InjectRequest_Whole) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InjectRequest_Whole.ProtoReflect.Descriptor instead.
 func (*InjectRequest_Whole) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{33, 2}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{34, 2}
 }
 
 func (x *InjectRequest_Whole) GetVault() string {
@@ -9016,7 +9160,7 @@ type InjectResponse_Value struct {
 
 func (x *InjectResponse_Value) Reset() {
 	*x = InjectResponse_Value{}
-	mi := &file_hizov1_hizo_proto_msgTypes[146]
+	mi := &file_hizov1_hizo_proto_msgTypes[147]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9028,7 +9172,7 @@ func (x *InjectResponse_Value) String() string {
 func (*InjectResponse_Value) ProtoMessage() {}
 
 func (x *InjectResponse_Value) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[146]
+	mi := &file_hizov1_hizo_proto_msgTypes[147]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9041,7 +9185,7 @@ func (x *InjectResponse_Value) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InjectResponse_Value.ProtoReflect.Descriptor instead.
 func (*InjectResponse_Value) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{34, 0}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{35, 0}
 }
 
 func (x *InjectResponse_Value) GetVersion() uint32 {
@@ -9083,7 +9227,7 @@ type InjectResponse_Variable struct {
 
 func (x *InjectResponse_Variable) Reset() {
 	*x = InjectResponse_Variable{}
-	mi := &file_hizov1_hizo_proto_msgTypes[147]
+	mi := &file_hizov1_hizo_proto_msgTypes[148]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9095,7 +9239,7 @@ func (x *InjectResponse_Variable) String() string {
 func (*InjectResponse_Variable) ProtoMessage() {}
 
 func (x *InjectResponse_Variable) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[147]
+	mi := &file_hizov1_hizo_proto_msgTypes[148]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9108,7 +9252,7 @@ func (x *InjectResponse_Variable) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InjectResponse_Variable.ProtoReflect.Descriptor instead.
 func (*InjectResponse_Variable) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{34, 1}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{35, 1}
 }
 
 func (x *InjectResponse_Variable) GetName() string {
@@ -9162,7 +9306,7 @@ type InjectResponse_Whole struct {
 
 func (x *InjectResponse_Whole) Reset() {
 	*x = InjectResponse_Whole{}
-	mi := &file_hizov1_hizo_proto_msgTypes[148]
+	mi := &file_hizov1_hizo_proto_msgTypes[149]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9174,7 +9318,7 @@ func (x *InjectResponse_Whole) String() string {
 func (*InjectResponse_Whole) ProtoMessage() {}
 
 func (x *InjectResponse_Whole) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[148]
+	mi := &file_hizov1_hizo_proto_msgTypes[149]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9187,7 +9331,7 @@ func (x *InjectResponse_Whole) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InjectResponse_Whole.ProtoReflect.Descriptor instead.
 func (*InjectResponse_Whole) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{34, 2}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{35, 2}
 }
 
 func (x *InjectResponse_Whole) GetVersion() uint32 {
@@ -9250,7 +9394,7 @@ type ListInjectableResponse_Secret struct {
 
 func (x *ListInjectableResponse_Secret) Reset() {
 	*x = ListInjectableResponse_Secret{}
-	mi := &file_hizov1_hizo_proto_msgTypes[150]
+	mi := &file_hizov1_hizo_proto_msgTypes[151]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9262,7 +9406,7 @@ func (x *ListInjectableResponse_Secret) String() string {
 func (*ListInjectableResponse_Secret) ProtoMessage() {}
 
 func (x *ListInjectableResponse_Secret) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[150]
+	mi := &file_hizov1_hizo_proto_msgTypes[151]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9275,7 +9419,7 @@ func (x *ListInjectableResponse_Secret) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListInjectableResponse_Secret.ProtoReflect.Descriptor instead.
 func (*ListInjectableResponse_Secret) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{38, 0}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{39, 0}
 }
 
 func (x *ListInjectableResponse_Secret) GetVault() string {
@@ -9300,17 +9444,28 @@ func (x *ListInjectableResponse_Secret) GetVersion() uint32 {
 }
 
 type ListSecretsResponse_Item struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Path          string                 `protobuf:"bytes,1,opt,name=path,proto3" json:"path,omitempty"`
-	Current       uint32                 `protobuf:"varint,2,opt,name=current,proto3" json:"current,omitempty"`
-	UpdatedUnix   int64                  `protobuf:"varint,3,opt,name=updated_unix,json=updatedUnix,proto3" json:"updated_unix,omitempty"`
+	state       protoimpl.MessageState `protogen:"open.v1"`
+	Path        string                 `protobuf:"bytes,1,opt,name=path,proto3" json:"path,omitempty"`
+	Current     uint32                 `protobuf:"varint,2,opt,name=current,proto3" json:"current,omitempty"`
+	UpdatedUnix int64                  `protobuf:"varint,3,opt,name=updated_unix,json=updatedUnix,proto3" json:"updated_unix,omitempty"`
+	Owner       string                 `protobuf:"bytes,4,opt,name=owner,proto3" json:"owner,omitempty"`
+	Description string                 `protobuf:"bytes,5,opt,name=description,proto3" json:"description,omitempty"`
+	// When a value was last revealed or injected; up to a day earlier than the true time. 0: never.
+	LastUsedUnix int64 `protobuf:"varint,6,opt,name=last_used_unix,json=lastUsedUnix,proto3" json:"last_used_unix,omitempty"`
+	// when the oldest field of the current version got its value; 0 if that version is not readable
+	OldestFieldUnix int64 `protobuf:"varint,7,opt,name=oldest_field_unix,json=oldestFieldUnix,proto3" json:"oldest_field_unix,omitempty"`
+	ExpiresUnix     int64 `protobuf:"varint,8,opt,name=expires_unix,json=expiresUnix,proto3" json:"expires_unix,omitempty"` // earliest expiry date of a field of the current version; 0 if none
+	// The most urgent state of a field: past its expiry date, older than the vault's maximum age, or
+	// within 30 days of its expiry date. Empty or one of: expired, old, soon.
+	Due           string `protobuf:"bytes,9,opt,name=due,proto3" json:"due,omitempty"`
+	Unused        bool   `protobuf:"varint,10,opt,name=unused,proto3" json:"unused,omitempty"` // the secret is at least 90 days old, and was not used in the last 90 days
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ListSecretsResponse_Item) Reset() {
 	*x = ListSecretsResponse_Item{}
-	mi := &file_hizov1_hizo_proto_msgTypes[151]
+	mi := &file_hizov1_hizo_proto_msgTypes[152]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9322,7 +9477,7 @@ func (x *ListSecretsResponse_Item) String() string {
 func (*ListSecretsResponse_Item) ProtoMessage() {}
 
 func (x *ListSecretsResponse_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[151]
+	mi := &file_hizov1_hizo_proto_msgTypes[152]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9335,7 +9490,7 @@ func (x *ListSecretsResponse_Item) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSecretsResponse_Item.ProtoReflect.Descriptor instead.
 func (*ListSecretsResponse_Item) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{40, 0}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{41, 0}
 }
 
 func (x *ListSecretsResponse_Item) GetPath() string {
@@ -9359,6 +9514,55 @@ func (x *ListSecretsResponse_Item) GetUpdatedUnix() int64 {
 	return 0
 }
 
+func (x *ListSecretsResponse_Item) GetOwner() string {
+	if x != nil {
+		return x.Owner
+	}
+	return ""
+}
+
+func (x *ListSecretsResponse_Item) GetDescription() string {
+	if x != nil {
+		return x.Description
+	}
+	return ""
+}
+
+func (x *ListSecretsResponse_Item) GetLastUsedUnix() int64 {
+	if x != nil {
+		return x.LastUsedUnix
+	}
+	return 0
+}
+
+func (x *ListSecretsResponse_Item) GetOldestFieldUnix() int64 {
+	if x != nil {
+		return x.OldestFieldUnix
+	}
+	return 0
+}
+
+func (x *ListSecretsResponse_Item) GetExpiresUnix() int64 {
+	if x != nil {
+		return x.ExpiresUnix
+	}
+	return 0
+}
+
+func (x *ListSecretsResponse_Item) GetDue() string {
+	if x != nil {
+		return x.Due
+	}
+	return ""
+}
+
+func (x *ListSecretsResponse_Item) GetUnused() bool {
+	if x != nil {
+		return x.Unused
+	}
+	return false
+}
+
 type VersionsResponse_Item struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Version       uint32                 `protobuf:"varint,1,opt,name=version,proto3" json:"version,omitempty"`
@@ -9372,7 +9576,7 @@ type VersionsResponse_Item struct {
 
 func (x *VersionsResponse_Item) Reset() {
 	*x = VersionsResponse_Item{}
-	mi := &file_hizov1_hizo_proto_msgTypes[152]
+	mi := &file_hizov1_hizo_proto_msgTypes[153]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9384,7 +9588,7 @@ func (x *VersionsResponse_Item) String() string {
 func (*VersionsResponse_Item) ProtoMessage() {}
 
 func (x *VersionsResponse_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[152]
+	mi := &file_hizov1_hizo_proto_msgTypes[153]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9397,7 +9601,7 @@ func (x *VersionsResponse_Item) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VersionsResponse_Item.ProtoReflect.Descriptor instead.
 func (*VersionsResponse_Item) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{42, 0}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{43, 0}
 }
 
 func (x *VersionsResponse_Item) GetVersion() uint32 {
@@ -9446,7 +9650,7 @@ type GetIdentityResponse_Credential struct {
 
 func (x *GetIdentityResponse_Credential) Reset() {
 	*x = GetIdentityResponse_Credential{}
-	mi := &file_hizov1_hizo_proto_msgTypes[155]
+	mi := &file_hizov1_hizo_proto_msgTypes[157]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9458,7 +9662,7 @@ func (x *GetIdentityResponse_Credential) String() string {
 func (*GetIdentityResponse_Credential) ProtoMessage() {}
 
 func (x *GetIdentityResponse_Credential) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[155]
+	mi := &file_hizov1_hizo_proto_msgTypes[157]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9471,7 +9675,7 @@ func (x *GetIdentityResponse_Credential) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetIdentityResponse_Credential.ProtoReflect.Descriptor instead.
 func (*GetIdentityResponse_Credential) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{51, 0}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{52, 0}
 }
 
 func (x *GetIdentityResponse_Credential) GetKind() string {
@@ -9507,7 +9711,7 @@ type GetIdentityResponse_Consumer struct {
 
 func (x *GetIdentityResponse_Consumer) Reset() {
 	*x = GetIdentityResponse_Consumer{}
-	mi := &file_hizov1_hizo_proto_msgTypes[156]
+	mi := &file_hizov1_hizo_proto_msgTypes[158]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9519,7 +9723,7 @@ func (x *GetIdentityResponse_Consumer) String() string {
 func (*GetIdentityResponse_Consumer) ProtoMessage() {}
 
 func (x *GetIdentityResponse_Consumer) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[156]
+	mi := &file_hizov1_hizo_proto_msgTypes[158]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9532,7 +9736,7 @@ func (x *GetIdentityResponse_Consumer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetIdentityResponse_Consumer.ProtoReflect.Descriptor instead.
 func (*GetIdentityResponse_Consumer) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{51, 1}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{52, 1}
 }
 
 func (x *GetIdentityResponse_Consumer) GetId() string {
@@ -9582,7 +9786,7 @@ type GetPermissionsResponse_Item struct {
 
 func (x *GetPermissionsResponse_Item) Reset() {
 	*x = GetPermissionsResponse_Item{}
-	mi := &file_hizov1_hizo_proto_msgTypes[157]
+	mi := &file_hizov1_hizo_proto_msgTypes[159]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9594,7 +9798,7 @@ func (x *GetPermissionsResponse_Item) String() string {
 func (*GetPermissionsResponse_Item) ProtoMessage() {}
 
 func (x *GetPermissionsResponse_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_hizo_proto_msgTypes[157]
+	mi := &file_hizov1_hizo_proto_msgTypes[159]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9607,7 +9811,7 @@ func (x *GetPermissionsResponse_Item) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPermissionsResponse_Item.ProtoReflect.Descriptor instead.
 func (*GetPermissionsResponse_Item) Descriptor() ([]byte, []int) {
-	return file_hizov1_hizo_proto_rawDescGZIP(), []int{85, 0}
+	return file_hizov1_hizo_proto_rawDescGZIP(), []int{86, 0}
 }
 
 func (x *GetPermissionsResponse_Item) GetActions() []string {
@@ -9703,14 +9907,18 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"(\n" +
 	"\x12DeleteVaultRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"\x15\n" +
-	"\x13DeleteVaultResponse\"\xcb\x01\n" +
+	"\x13DeleteVaultResponse\"N\n" +
+	"\x10SetMaxAgeRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12&\n" +
+	"\x0fmax_age_seconds\x18\x02 \x01(\x03R\rmaxAgeSeconds\"\xf3\x01\n" +
 	"\x05Vault\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12%\n" +
 	"\x0ekey_generation\x18\x02 \x01(\rR\rkeyGeneration\x12!\n" +
 	"\fcreated_unix\x18\x03 \x01(\x03R\vcreatedUnix\x12#\n" +
 	"\rquota_percent\x18\x04 \x01(\rR\fquotaPercent\x12\x14\n" +
 	"\x05allow\x18\x05 \x03(\tR\x05allow\x12)\n" +
-	"\x05usage\x18\x06 \x03(\v2\x13.hizo.v1.QuotaUsageR\x05usage\"H\n" +
+	"\x05usage\x18\x06 \x03(\v2\x13.hizo.v1.QuotaUsageR\x05usage\x12&\n" +
+	"\x0fmax_age_seconds\x18\a \x01(\x03R\rmaxAgeSeconds\"H\n" +
 	"\n" +
 	"QuotaUsage\x12\x14\n" +
 	"\x05limit\x18\x01 \x01(\tR\x05limit\x12\x12\n" +
@@ -9745,7 +9953,7 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\x06_after\"P\n" +
 	"\x12ListVaultsResponse\x12&\n" +
 	"\x06vaults\x18\x01 \x03(\v2\x0e.hizo.v1.VaultR\x06vaults\x12\x12\n" +
-	"\x04next\x18\x02 \x01(\tR\x04next\"\xc8\x03\n" +
+	"\x04next\x18\x02 \x01(\tR\x04next\"\xeb\x03\n" +
 	"\n" +
 	"PutRequest\x12\x14\n" +
 	"\x05vault\x18\x01 \x01(\tR\x05vault\x12\x12\n" +
@@ -9758,14 +9966,15 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"jsonFields\x12\x1f\n" +
 	"\vallow_empty\x18\a \x01(\bR\n" +
 	"allowEmpty\x12\x1b\n" +
-	"\tretry_key\x18\b \x01(\tR\bretryKey\x1a9\n" +
+	"\tretry_key\x18\b \x01(\tR\bretryKey\x12!\n" +
+	"\fexpires_unix\x18\t \x01(\x03R\vexpiresUnix\x1a9\n" +
 	"\vFieldsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value:\x028\x01\x1a7\n" +
 	"\tTextEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\x06\n" +
-	"\x04_cas\"\xc3\x03\n" +
+	"\x04_cas\"\xe6\x03\n" +
 	"\rUpdateRequest\x12\x14\n" +
 	"\x05vault\x18\x01 \x01(\tR\x05vault\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x121\n" +
@@ -9777,7 +9986,9 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\vjson_fields\x18\a \x03(\tR\n" +
 	"jsonFields\x12\x18\n" +
 	"\alenient\x18\b \x01(\bR\alenient\x12\x1b\n" +
-	"\tretry_key\x18\t \x01(\tR\bretryKey\x1a6\n" +
+	"\tretry_key\x18\t \x01(\tR\bretryKey\x12!\n" +
+	"\fexpires_unix\x18\n" +
+	" \x01(\x03R\vexpiresUnix\x1a6\n" +
 	"\bSetEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value:\x028\x01\x1a7\n" +
@@ -9791,13 +10002,16 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\x03Ref\x12\x14\n" +
 	"\x05vault\x18\x01 \x01(\tR\x05vault\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x12\x18\n" +
-	"\aversion\x18\x03 \x01(\rR\aversion\"\x98\x01\n" +
+	"\aversion\x18\x03 \x01(\rR\aversion\"\xf1\x01\n" +
 	"\x0eFieldsResponse\x12\x1a\n" +
 	"\bversions\x18\x01 \x03(\rR\bversions\x125\n" +
-	"\x06fields\x18\x02 \x03(\v2\x1d.hizo.v1.FieldsResponse.FieldR\x06fields\x1a3\n" +
+	"\x06fields\x18\x02 \x03(\v2\x1d.hizo.v1.FieldsResponse.FieldR\x06fields\x1a\x8b\x01\n" +
 	"\x05Field\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
-	"\x06groups\x18\x02 \x03(\rR\x06groups\"J\n" +
+	"\x06groups\x18\x02 \x03(\rR\x06groups\x12!\n" +
+	"\fchanged_unix\x18\x03 \x01(\x03R\vchangedUnix\x12!\n" +
+	"\fexpires_unix\x18\x04 \x01(\x03R\vexpiresUnix\x12\x10\n" +
+	"\x03due\x18\x05 \x01(\tR\x03due\"J\n" +
 	"\vPutResponse\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12!\n" +
 	"\fcreated_unix\x18\x02 \x01(\x03R\vcreatedUnix\"\xa6\x01\n" +
@@ -9911,22 +10125,32 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\x06prefix\x18\x02 \x01(\tR\x06prefix\x12\x14\n" +
 	"\x05after\x18\x03 \x01(\tR\x05after\x12\x14\n" +
 	"\x05limit\x18\x04 \x01(\rR\x05limit\x12\x16\n" +
-	"\x06reason\x18\x05 \x01(\tR\x06reason\"\xbb\x01\n" +
+	"\x06reason\x18\x05 \x01(\tR\x06reason\"\xbb\x03\n" +
 	"\x13ListSecretsResponse\x127\n" +
 	"\x05items\x18\x01 \x03(\v2!.hizo.v1.ListSecretsResponse.ItemR\x05items\x12\x12\n" +
-	"\x04more\x18\x02 \x01(\bR\x04more\x1aW\n" +
+	"\x04more\x18\x02 \x01(\bR\x04more\x12&\n" +
+	"\x0fmax_age_seconds\x18\x03 \x01(\x03R\rmaxAgeSeconds\x1a\xae\x02\n" +
 	"\x04Item\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x18\n" +
 	"\acurrent\x18\x02 \x01(\rR\acurrent\x12!\n" +
-	"\fupdated_unix\x18\x03 \x01(\x03R\vupdatedUnix\"`\n" +
+	"\fupdated_unix\x18\x03 \x01(\x03R\vupdatedUnix\x12\x14\n" +
+	"\x05owner\x18\x04 \x01(\tR\x05owner\x12 \n" +
+	"\vdescription\x18\x05 \x01(\tR\vdescription\x12$\n" +
+	"\x0elast_used_unix\x18\x06 \x01(\x03R\flastUsedUnix\x12*\n" +
+	"\x11oldest_field_unix\x18\a \x01(\x03R\x0foldestFieldUnix\x12!\n" +
+	"\fexpires_unix\x18\b \x01(\x03R\vexpiresUnix\x12\x10\n" +
+	"\x03due\x18\t \x01(\tR\x03due\x12\x16\n" +
+	"\x06unused\x18\n" +
+	" \x01(\bR\x06unused\"`\n" +
 	"\x0fVersionsRequest\x12\x14\n" +
 	"\x05vault\x18\x01 \x01(\tR\x05vault\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x12#\n" +
-	"\rwith_metadata\x18\x03 \x01(\bR\fwithMetadata\"\xa6\x02\n" +
+	"\rwith_metadata\x18\x03 \x01(\bR\fwithMetadata\"\xe3\x02\n" +
 	"\x10VersionsResponse\x124\n" +
 	"\x05items\x18\x01 \x03(\v2\x1e.hizo.v1.VersionsResponse.ItemR\x05items\x12\x18\n" +
 	"\acurrent\x18\x02 \x01(\rR\acurrent\x123\n" +
-	"\bmetadata\x18\x03 \x01(\v2\x17.hizo.v1.SecretMetadataR\bmetadata\x1a\x8c\x01\n" +
+	"\bmetadata\x18\x03 \x01(\v2\x17.hizo.v1.SecretMetadataR\bmetadata\x12;\n" +
+	"\asummary\x18\x04 \x01(\v2!.hizo.v1.ListSecretsResponse.ItemR\asummary\x1a\x8c\x01\n" +
 	"\x04Item\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12\x14\n" +
 	"\x05stage\x18\x02 \x01(\tR\x05stage\x12!\n" +
@@ -9948,7 +10172,7 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\fupdated_unix\x18\x03 \x01(\x03R\vupdatedUnix\x1a9\n" +
 	"\vCustomEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xa1\x02\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x8e\x04\n" +
 	"\x12PutMetadataRequest\x12\x14\n" +
 	"\x05vault\x18\x01 \x01(\tR\x05vault\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x12?\n" +
@@ -9957,10 +10181,19 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\areplace\x18\x05 \x01(\bR\areplace\x12\x1d\n" +
 	"\n" +
 	"must_exist\x18\x06 \x01(\bR\tmustExist\x12\x16\n" +
-	"\x06reason\x18\a \x01(\tR\x06reason\x1a9\n" +
+	"\x06reason\x18\a \x01(\tR\x06reason\x12\x19\n" +
+	"\x05owner\x18\b \x01(\tH\x00R\x05owner\x88\x01\x01\x12%\n" +
+	"\vdescription\x18\t \x01(\tH\x01R\vdescription\x88\x01\x01\x12O\n" +
+	"\fexpires_unix\x18\n" +
+	" \x03(\v2,.hizo.v1.PutMetadataRequest.ExpiresUnixEntryR\vexpiresUnix\x1a9\n" +
 	"\vCustomEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x15\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
+	"\x10ExpiresUnixEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\x03R\x05value:\x028\x01B\b\n" +
+	"\x06_ownerB\x0e\n" +
+	"\f_description\"\x15\n" +
 	"\x13PutMetadataResponse\"4\n" +
 	"\x16ChangeVersionsResponse\x12\x1a\n" +
 	"\bversions\x18\x01 \x03(\rR\bversions\"2\n" +
@@ -10414,10 +10647,11 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\x06Enroll\x12\x16.hizo.v1.EnrollRequest\x1a\x16.hizo.v1.LoginResponse\x129\n" +
 	"\x06Logout\x12\x16.hizo.v1.LogoutRequest\x1a\x17.hizo.v1.LogoutResponse\x126\n" +
 	"\x05Renew\x12\x15.hizo.v1.RenewRequest\x1a\x16.hizo.v1.LoginResponse\x12>\n" +
-	"\x06WhoAmI\x12\x16.hizo.v1.WhoAmIRequest\x1a\x17.hizo.v1.WhoAmIResponse\"\x03\x90\x02\x012\xe4\x03\n" +
+	"\x06WhoAmI\x12\x16.hizo.v1.WhoAmIRequest\x1a\x17.hizo.v1.WhoAmIResponse\"\x03\x90\x02\x012\x9c\x04\n" +
 	"\fVaultService\x12:\n" +
 	"\vCreateVault\x12\x1b.hizo.v1.CreateVaultRequest\x1a\x0e.hizo.v1.Vault\x12H\n" +
-	"\vDeleteVault\x12\x1b.hizo.v1.DeleteVaultRequest\x1a\x1c.hizo.v1.DeleteVaultResponse\x12J\n" +
+	"\vDeleteVault\x12\x1b.hizo.v1.DeleteVaultRequest\x1a\x1c.hizo.v1.DeleteVaultResponse\x126\n" +
+	"\tSetMaxAge\x12\x19.hizo.v1.SetMaxAgeRequest\x1a\x0e.hizo.v1.Vault\x12J\n" +
 	"\n" +
 	"ListVaults\x12\x1a.hizo.v1.ListVaultsRequest\x1a\x1b.hizo.v1.ListVaultsResponse\"\x03\x90\x02\x01\x12?\n" +
 	"\bDelegate\x12\x18.hizo.v1.DelegateRequest\x1a\x19.hizo.v1.DelegateResponse\x121\n" +
@@ -10509,7 +10743,7 @@ func file_hizov1_hizo_proto_rawDescGZIP() []byte {
 	return file_hizov1_hizo_proto_rawDescData
 }
 
-var file_hizov1_hizo_proto_msgTypes = make([]protoimpl.MessageInfo, 159)
+var file_hizov1_hizo_proto_msgTypes = make([]protoimpl.MessageInfo, 161)
 var file_hizov1_hizo_proto_goTypes = []any{
 	(*LoginRequest)(nil),                    // 0: hizo.v1.LoginRequest
 	(*LoginWorkloadRequest)(nil),            // 1: hizo.v1.LoginWorkloadRequest
@@ -10526,373 +10760,379 @@ var file_hizov1_hizo_proto_goTypes = []any{
 	(*CreateVaultRequest)(nil),              // 12: hizo.v1.CreateVaultRequest
 	(*DeleteVaultRequest)(nil),              // 13: hizo.v1.DeleteVaultRequest
 	(*DeleteVaultResponse)(nil),             // 14: hizo.v1.DeleteVaultResponse
-	(*Vault)(nil),                           // 15: hizo.v1.Vault
-	(*QuotaUsage)(nil),                      // 16: hizo.v1.QuotaUsage
-	(*DelegateRequest)(nil),                 // 17: hizo.v1.DelegateRequest
-	(*DelegateResponse)(nil),                // 18: hizo.v1.DelegateResponse
-	(*ShareRequest)(nil),                    // 19: hizo.v1.ShareRequest
-	(*Share)(nil),                           // 20: hizo.v1.Share
-	(*RemoveShareResponse)(nil),             // 21: hizo.v1.RemoveShareResponse
-	(*ListSharesRequest)(nil),               // 22: hizo.v1.ListSharesRequest
-	(*ListSharesResponse)(nil),              // 23: hizo.v1.ListSharesResponse
-	(*ListVaultsRequest)(nil),               // 24: hizo.v1.ListVaultsRequest
-	(*ListVaultsResponse)(nil),              // 25: hizo.v1.ListVaultsResponse
-	(*PutRequest)(nil),                      // 26: hizo.v1.PutRequest
-	(*UpdateRequest)(nil),                   // 27: hizo.v1.UpdateRequest
-	(*FieldsRequest)(nil),                   // 28: hizo.v1.FieldsRequest
-	(*FieldsResponse)(nil),                  // 29: hizo.v1.FieldsResponse
-	(*PutResponse)(nil),                     // 30: hizo.v1.PutResponse
-	(*RevealRequest)(nil),                   // 31: hizo.v1.RevealRequest
-	(*RevealResponse)(nil),                  // 32: hizo.v1.RevealResponse
-	(*InjectRequest)(nil),                   // 33: hizo.v1.InjectRequest
-	(*InjectResponse)(nil),                  // 34: hizo.v1.InjectResponse
-	(*StartRequest)(nil),                    // 35: hizo.v1.StartRequest
-	(*StartResponse)(nil),                   // 36: hizo.v1.StartResponse
-	(*ListInjectableRequest)(nil),           // 37: hizo.v1.ListInjectableRequest
-	(*ListInjectableResponse)(nil),          // 38: hizo.v1.ListInjectableResponse
-	(*ListSecretsRequest)(nil),              // 39: hizo.v1.ListSecretsRequest
-	(*ListSecretsResponse)(nil),             // 40: hizo.v1.ListSecretsResponse
-	(*VersionsRequest)(nil),                 // 41: hizo.v1.VersionsRequest
-	(*VersionsResponse)(nil),                // 42: hizo.v1.VersionsResponse
-	(*ChangeVersionsRequest)(nil),           // 43: hizo.v1.ChangeVersionsRequest
-	(*PurgeRequest)(nil),                    // 44: hizo.v1.PurgeRequest
-	(*PurgeResponse)(nil),                   // 45: hizo.v1.PurgeResponse
-	(*SecretMetadata)(nil),                  // 46: hizo.v1.SecretMetadata
-	(*PutMetadataRequest)(nil),              // 47: hizo.v1.PutMetadataRequest
-	(*PutMetadataResponse)(nil),             // 48: hizo.v1.PutMetadataResponse
-	(*ChangeVersionsResponse)(nil),          // 49: hizo.v1.ChangeVersionsResponse
-	(*GetIdentityRequest)(nil),              // 50: hizo.v1.GetIdentityRequest
-	(*GetIdentityResponse)(nil),             // 51: hizo.v1.GetIdentityResponse
-	(*StopIdentityRequest)(nil),             // 52: hizo.v1.StopIdentityRequest
-	(*ListGrantsRequest)(nil),               // 53: hizo.v1.ListGrantsRequest
-	(*Grant)(nil),                           // 54: hizo.v1.Grant
-	(*ListGrantsResponse)(nil),              // 55: hizo.v1.ListGrantsResponse
-	(*RevokeGrantRequest)(nil),              // 56: hizo.v1.RevokeGrantRequest
-	(*RevokeGrantResponse)(nil),             // 57: hizo.v1.RevokeGrantResponse
-	(*CreateUserRequest)(nil),               // 58: hizo.v1.CreateUserRequest
-	(*SetPasswordRequest)(nil),              // 59: hizo.v1.SetPasswordRequest
-	(*Identity)(nil),                        // 60: hizo.v1.Identity
-	(*ListIdentitiesRequest)(nil),           // 61: hizo.v1.ListIdentitiesRequest
-	(*ListIdentitiesResponse)(nil),          // 62: hizo.v1.ListIdentitiesResponse
-	(*DisableRequest)(nil),                  // 63: hizo.v1.DisableRequest
-	(*RoleRequest)(nil),                     // 64: hizo.v1.RoleRequest
-	(*RoleBinding)(nil),                     // 65: hizo.v1.RoleBinding
-	(*RoleResponse)(nil),                    // 66: hizo.v1.RoleResponse
-	(*ListRolesRequest)(nil),                // 67: hizo.v1.ListRolesRequest
-	(*ListRolesResponse)(nil),               // 68: hizo.v1.ListRolesResponse
-	(*CreateWorkloadRequest)(nil),           // 69: hizo.v1.CreateWorkloadRequest
-	(*CreateSecretIDRequest)(nil),           // 70: hizo.v1.CreateSecretIDRequest
-	(*CreateSecretIDResponse)(nil),          // 71: hizo.v1.CreateSecretIDResponse
-	(*IssueCertificateRequest)(nil),         // 72: hizo.v1.IssueCertificateRequest
-	(*IssueCertificateResponse)(nil),        // 73: hizo.v1.IssueCertificateResponse
-	(*RevokeTokensRequest)(nil),             // 74: hizo.v1.RevokeTokensRequest
-	(*RevokeTokensResponse)(nil),            // 75: hizo.v1.RevokeTokensResponse
-	(*PutPolicyRequest)(nil),                // 76: hizo.v1.PutPolicyRequest
-	(*Policy)(nil),                          // 77: hizo.v1.Policy
-	(*ListPoliciesRequest)(nil),             // 78: hizo.v1.ListPoliciesRequest
-	(*ListPoliciesResponse)(nil),            // 79: hizo.v1.ListPoliciesResponse
-	(*GetPolicyRequest)(nil),                // 80: hizo.v1.GetPolicyRequest
-	(*DeletePolicyRequest)(nil),             // 81: hizo.v1.DeletePolicyRequest
-	(*DeletePolicyResponse)(nil),            // 82: hizo.v1.DeletePolicyResponse
-	(*ExplainRequest)(nil),                  // 83: hizo.v1.ExplainRequest
-	(*GetPermissionsRequest)(nil),           // 84: hizo.v1.GetPermissionsRequest
-	(*GetPermissionsResponse)(nil),          // 85: hizo.v1.GetPermissionsResponse
-	(*ExplainResponse)(nil),                 // 86: hizo.v1.ExplainResponse
-	(*AuditRecord)(nil),                     // 87: hizo.v1.AuditRecord
-	(*TailRequest)(nil),                     // 88: hizo.v1.TailRequest
-	(*SearchRequest)(nil),                   // 89: hizo.v1.SearchRequest
-	(*SearchResponse)(nil),                  // 90: hizo.v1.SearchResponse
-	(*AuditGap)(nil),                        // 91: hizo.v1.AuditGap
-	(*WhoRequest)(nil),                      // 92: hizo.v1.WhoRequest
-	(*WhoResponse)(nil),                     // 93: hizo.v1.WhoResponse
-	(*Release)(nil),                         // 94: hizo.v1.Release
-	(*WhatRequest)(nil),                     // 95: hizo.v1.WhatRequest
-	(*WhatResponse)(nil),                    // 96: hizo.v1.WhatResponse
-	(*ReceivedValue)(nil),                   // 97: hizo.v1.ReceivedValue
-	(*ExportRequest)(nil),                   // 98: hizo.v1.ExportRequest
-	(*ExportChunk)(nil),                     // 99: hizo.v1.ExportChunk
-	(*ProveRequest)(nil),                    // 100: hizo.v1.ProveRequest
-	(*ProveResponse)(nil),                   // 101: hizo.v1.ProveResponse
-	(*CheckpointRequest)(nil),               // 102: hizo.v1.CheckpointRequest
-	(*CheckpointResponse)(nil),              // 103: hizo.v1.CheckpointResponse
-	(*InitRequest)(nil),                     // 104: hizo.v1.InitRequest
-	(*InitResponse)(nil),                    // 105: hizo.v1.InitResponse
-	(*StatusRequest)(nil),                   // 106: hizo.v1.StatusRequest
-	(*StatusResponse)(nil),                  // 107: hizo.v1.StatusResponse
-	(*MembersRequest)(nil),                  // 108: hizo.v1.MembersRequest
-	(*MembersResponse)(nil),                 // 109: hizo.v1.MembersResponse
-	(*Member)(nil),                          // 110: hizo.v1.Member
-	(*PromoteRequest)(nil),                  // 111: hizo.v1.PromoteRequest
-	(*DemoteRequest)(nil),                   // 112: hizo.v1.DemoteRequest
-	(*AttestRequest)(nil),                   // 113: hizo.v1.AttestRequest
-	(*AttestResponse)(nil),                  // 114: hizo.v1.AttestResponse
-	(*TransferLeaderRequest)(nil),           // 115: hizo.v1.TransferLeaderRequest
-	(*TransferLeaderResponse)(nil),          // 116: hizo.v1.TransferLeaderResponse
-	(*CorrectTimeRequest)(nil),              // 117: hizo.v1.CorrectTimeRequest
-	(*CorrectTimeResponse)(nil),             // 118: hizo.v1.CorrectTimeResponse
-	(*GetMembershipRequest)(nil),            // 119: hizo.v1.GetMembershipRequest
-	(*MembershipSettings)(nil),              // 120: hizo.v1.MembershipSettings
-	(*SetMembershipRequest)(nil),            // 121: hizo.v1.SetMembershipRequest
-	(*UnsealRequest)(nil),                   // 122: hizo.v1.UnsealRequest
-	(*UnsealResponse)(nil),                  // 123: hizo.v1.UnsealResponse
-	(*ApproveAccessRequest)(nil),            // 124: hizo.v1.ApproveAccessRequest
-	(*ApproveAccessResponse)(nil),           // 125: hizo.v1.ApproveAccessResponse
-	(*SealRequest)(nil),                     // 126: hizo.v1.SealRequest
-	(*SealResponse)(nil),                    // 127: hizo.v1.SealResponse
-	(*JoinTokenRequest)(nil),                // 128: hizo.v1.JoinTokenRequest
-	(*JoinTokenResponse)(nil),               // 129: hizo.v1.JoinTokenResponse
-	(*ApproveRequest)(nil),                  // 130: hizo.v1.ApproveRequest
-	(*QuarantineRequest)(nil),               // 131: hizo.v1.QuarantineRequest
-	(*RemoveRequest)(nil),                   // 132: hizo.v1.RemoveRequest
-	(*RemoveResponse)(nil),                  // 133: hizo.v1.RemoveResponse
-	nil,                                     // 134: hizo.v1.WhoAmIResponse.ClaimsEntry
-	nil,                                     // 135: hizo.v1.PutRequest.FieldsEntry
-	nil,                                     // 136: hizo.v1.PutRequest.TextEntry
-	nil,                                     // 137: hizo.v1.UpdateRequest.SetEntry
-	nil,                                     // 138: hizo.v1.UpdateRequest.TextEntry
-	(*FieldsRequest_Ref)(nil),               // 139: hizo.v1.FieldsRequest.Ref
-	(*FieldsResponse_Field)(nil),            // 140: hizo.v1.FieldsResponse.Field
-	nil,                                     // 141: hizo.v1.RevealResponse.FieldsEntry
-	nil,                                     // 142: hizo.v1.RevealResponse.TextEntry
-	(*InjectRequest_Ref)(nil),               // 143: hizo.v1.InjectRequest.Ref
-	(*InjectRequest_EncryptedVariable)(nil), // 144: hizo.v1.InjectRequest.EncryptedVariable
-	(*InjectRequest_Whole)(nil),             // 145: hizo.v1.InjectRequest.Whole
-	(*InjectResponse_Value)(nil),            // 146: hizo.v1.InjectResponse.Value
-	(*InjectResponse_Variable)(nil),         // 147: hizo.v1.InjectResponse.Variable
-	(*InjectResponse_Whole)(nil),            // 148: hizo.v1.InjectResponse.Whole
-	nil,                                     // 149: hizo.v1.InjectResponse.Whole.SealedEntry
-	(*ListInjectableResponse_Secret)(nil),   // 150: hizo.v1.ListInjectableResponse.Secret
-	(*ListSecretsResponse_Item)(nil),        // 151: hizo.v1.ListSecretsResponse.Item
-	(*VersionsResponse_Item)(nil),           // 152: hizo.v1.VersionsResponse.Item
-	nil,                                     // 153: hizo.v1.SecretMetadata.CustomEntry
-	nil,                                     // 154: hizo.v1.PutMetadataRequest.CustomEntry
-	(*GetIdentityResponse_Credential)(nil),  // 155: hizo.v1.GetIdentityResponse.Credential
-	(*GetIdentityResponse_Consumer)(nil),    // 156: hizo.v1.GetIdentityResponse.Consumer
-	(*GetPermissionsResponse_Item)(nil),     // 157: hizo.v1.GetPermissionsResponse.Item
-	nil,                                     // 158: hizo.v1.AuditRecord.ClaimsEntry
-	(*GetOverviewResponse_Item)(nil),        // 159: hizo.v1.GetOverviewResponse.Item
-	(*WhoCanRequest)(nil),                   // 160: hizo.v1.WhoCanRequest
-	(*WhoCanResponse)(nil),                  // 161: hizo.v1.WhoCanResponse
+	(*SetMaxAgeRequest)(nil),                // 15: hizo.v1.SetMaxAgeRequest
+	(*Vault)(nil),                           // 16: hizo.v1.Vault
+	(*QuotaUsage)(nil),                      // 17: hizo.v1.QuotaUsage
+	(*DelegateRequest)(nil),                 // 18: hizo.v1.DelegateRequest
+	(*DelegateResponse)(nil),                // 19: hizo.v1.DelegateResponse
+	(*ShareRequest)(nil),                    // 20: hizo.v1.ShareRequest
+	(*Share)(nil),                           // 21: hizo.v1.Share
+	(*RemoveShareResponse)(nil),             // 22: hizo.v1.RemoveShareResponse
+	(*ListSharesRequest)(nil),               // 23: hizo.v1.ListSharesRequest
+	(*ListSharesResponse)(nil),              // 24: hizo.v1.ListSharesResponse
+	(*ListVaultsRequest)(nil),               // 25: hizo.v1.ListVaultsRequest
+	(*ListVaultsResponse)(nil),              // 26: hizo.v1.ListVaultsResponse
+	(*PutRequest)(nil),                      // 27: hizo.v1.PutRequest
+	(*UpdateRequest)(nil),                   // 28: hizo.v1.UpdateRequest
+	(*FieldsRequest)(nil),                   // 29: hizo.v1.FieldsRequest
+	(*FieldsResponse)(nil),                  // 30: hizo.v1.FieldsResponse
+	(*PutResponse)(nil),                     // 31: hizo.v1.PutResponse
+	(*RevealRequest)(nil),                   // 32: hizo.v1.RevealRequest
+	(*RevealResponse)(nil),                  // 33: hizo.v1.RevealResponse
+	(*InjectRequest)(nil),                   // 34: hizo.v1.InjectRequest
+	(*InjectResponse)(nil),                  // 35: hizo.v1.InjectResponse
+	(*StartRequest)(nil),                    // 36: hizo.v1.StartRequest
+	(*StartResponse)(nil),                   // 37: hizo.v1.StartResponse
+	(*ListInjectableRequest)(nil),           // 38: hizo.v1.ListInjectableRequest
+	(*ListInjectableResponse)(nil),          // 39: hizo.v1.ListInjectableResponse
+	(*ListSecretsRequest)(nil),              // 40: hizo.v1.ListSecretsRequest
+	(*ListSecretsResponse)(nil),             // 41: hizo.v1.ListSecretsResponse
+	(*VersionsRequest)(nil),                 // 42: hizo.v1.VersionsRequest
+	(*VersionsResponse)(nil),                // 43: hizo.v1.VersionsResponse
+	(*ChangeVersionsRequest)(nil),           // 44: hizo.v1.ChangeVersionsRequest
+	(*PurgeRequest)(nil),                    // 45: hizo.v1.PurgeRequest
+	(*PurgeResponse)(nil),                   // 46: hizo.v1.PurgeResponse
+	(*SecretMetadata)(nil),                  // 47: hizo.v1.SecretMetadata
+	(*PutMetadataRequest)(nil),              // 48: hizo.v1.PutMetadataRequest
+	(*PutMetadataResponse)(nil),             // 49: hizo.v1.PutMetadataResponse
+	(*ChangeVersionsResponse)(nil),          // 50: hizo.v1.ChangeVersionsResponse
+	(*GetIdentityRequest)(nil),              // 51: hizo.v1.GetIdentityRequest
+	(*GetIdentityResponse)(nil),             // 52: hizo.v1.GetIdentityResponse
+	(*StopIdentityRequest)(nil),             // 53: hizo.v1.StopIdentityRequest
+	(*ListGrantsRequest)(nil),               // 54: hizo.v1.ListGrantsRequest
+	(*Grant)(nil),                           // 55: hizo.v1.Grant
+	(*ListGrantsResponse)(nil),              // 56: hizo.v1.ListGrantsResponse
+	(*RevokeGrantRequest)(nil),              // 57: hizo.v1.RevokeGrantRequest
+	(*RevokeGrantResponse)(nil),             // 58: hizo.v1.RevokeGrantResponse
+	(*CreateUserRequest)(nil),               // 59: hizo.v1.CreateUserRequest
+	(*SetPasswordRequest)(nil),              // 60: hizo.v1.SetPasswordRequest
+	(*Identity)(nil),                        // 61: hizo.v1.Identity
+	(*ListIdentitiesRequest)(nil),           // 62: hizo.v1.ListIdentitiesRequest
+	(*ListIdentitiesResponse)(nil),          // 63: hizo.v1.ListIdentitiesResponse
+	(*DisableRequest)(nil),                  // 64: hizo.v1.DisableRequest
+	(*RoleRequest)(nil),                     // 65: hizo.v1.RoleRequest
+	(*RoleBinding)(nil),                     // 66: hizo.v1.RoleBinding
+	(*RoleResponse)(nil),                    // 67: hizo.v1.RoleResponse
+	(*ListRolesRequest)(nil),                // 68: hizo.v1.ListRolesRequest
+	(*ListRolesResponse)(nil),               // 69: hizo.v1.ListRolesResponse
+	(*CreateWorkloadRequest)(nil),           // 70: hizo.v1.CreateWorkloadRequest
+	(*CreateSecretIDRequest)(nil),           // 71: hizo.v1.CreateSecretIDRequest
+	(*CreateSecretIDResponse)(nil),          // 72: hizo.v1.CreateSecretIDResponse
+	(*IssueCertificateRequest)(nil),         // 73: hizo.v1.IssueCertificateRequest
+	(*IssueCertificateResponse)(nil),        // 74: hizo.v1.IssueCertificateResponse
+	(*RevokeTokensRequest)(nil),             // 75: hizo.v1.RevokeTokensRequest
+	(*RevokeTokensResponse)(nil),            // 76: hizo.v1.RevokeTokensResponse
+	(*PutPolicyRequest)(nil),                // 77: hizo.v1.PutPolicyRequest
+	(*Policy)(nil),                          // 78: hizo.v1.Policy
+	(*ListPoliciesRequest)(nil),             // 79: hizo.v1.ListPoliciesRequest
+	(*ListPoliciesResponse)(nil),            // 80: hizo.v1.ListPoliciesResponse
+	(*GetPolicyRequest)(nil),                // 81: hizo.v1.GetPolicyRequest
+	(*DeletePolicyRequest)(nil),             // 82: hizo.v1.DeletePolicyRequest
+	(*DeletePolicyResponse)(nil),            // 83: hizo.v1.DeletePolicyResponse
+	(*ExplainRequest)(nil),                  // 84: hizo.v1.ExplainRequest
+	(*GetPermissionsRequest)(nil),           // 85: hizo.v1.GetPermissionsRequest
+	(*GetPermissionsResponse)(nil),          // 86: hizo.v1.GetPermissionsResponse
+	(*ExplainResponse)(nil),                 // 87: hizo.v1.ExplainResponse
+	(*AuditRecord)(nil),                     // 88: hizo.v1.AuditRecord
+	(*TailRequest)(nil),                     // 89: hizo.v1.TailRequest
+	(*SearchRequest)(nil),                   // 90: hizo.v1.SearchRequest
+	(*SearchResponse)(nil),                  // 91: hizo.v1.SearchResponse
+	(*AuditGap)(nil),                        // 92: hizo.v1.AuditGap
+	(*WhoRequest)(nil),                      // 93: hizo.v1.WhoRequest
+	(*WhoResponse)(nil),                     // 94: hizo.v1.WhoResponse
+	(*Release)(nil),                         // 95: hizo.v1.Release
+	(*WhatRequest)(nil),                     // 96: hizo.v1.WhatRequest
+	(*WhatResponse)(nil),                    // 97: hizo.v1.WhatResponse
+	(*ReceivedValue)(nil),                   // 98: hizo.v1.ReceivedValue
+	(*ExportRequest)(nil),                   // 99: hizo.v1.ExportRequest
+	(*ExportChunk)(nil),                     // 100: hizo.v1.ExportChunk
+	(*ProveRequest)(nil),                    // 101: hizo.v1.ProveRequest
+	(*ProveResponse)(nil),                   // 102: hizo.v1.ProveResponse
+	(*CheckpointRequest)(nil),               // 103: hizo.v1.CheckpointRequest
+	(*CheckpointResponse)(nil),              // 104: hizo.v1.CheckpointResponse
+	(*InitRequest)(nil),                     // 105: hizo.v1.InitRequest
+	(*InitResponse)(nil),                    // 106: hizo.v1.InitResponse
+	(*StatusRequest)(nil),                   // 107: hizo.v1.StatusRequest
+	(*StatusResponse)(nil),                  // 108: hizo.v1.StatusResponse
+	(*MembersRequest)(nil),                  // 109: hizo.v1.MembersRequest
+	(*MembersResponse)(nil),                 // 110: hizo.v1.MembersResponse
+	(*Member)(nil),                          // 111: hizo.v1.Member
+	(*PromoteRequest)(nil),                  // 112: hizo.v1.PromoteRequest
+	(*DemoteRequest)(nil),                   // 113: hizo.v1.DemoteRequest
+	(*AttestRequest)(nil),                   // 114: hizo.v1.AttestRequest
+	(*AttestResponse)(nil),                  // 115: hizo.v1.AttestResponse
+	(*TransferLeaderRequest)(nil),           // 116: hizo.v1.TransferLeaderRequest
+	(*TransferLeaderResponse)(nil),          // 117: hizo.v1.TransferLeaderResponse
+	(*CorrectTimeRequest)(nil),              // 118: hizo.v1.CorrectTimeRequest
+	(*CorrectTimeResponse)(nil),             // 119: hizo.v1.CorrectTimeResponse
+	(*GetMembershipRequest)(nil),            // 120: hizo.v1.GetMembershipRequest
+	(*MembershipSettings)(nil),              // 121: hizo.v1.MembershipSettings
+	(*SetMembershipRequest)(nil),            // 122: hizo.v1.SetMembershipRequest
+	(*UnsealRequest)(nil),                   // 123: hizo.v1.UnsealRequest
+	(*UnsealResponse)(nil),                  // 124: hizo.v1.UnsealResponse
+	(*ApproveAccessRequest)(nil),            // 125: hizo.v1.ApproveAccessRequest
+	(*ApproveAccessResponse)(nil),           // 126: hizo.v1.ApproveAccessResponse
+	(*SealRequest)(nil),                     // 127: hizo.v1.SealRequest
+	(*SealResponse)(nil),                    // 128: hizo.v1.SealResponse
+	(*JoinTokenRequest)(nil),                // 129: hizo.v1.JoinTokenRequest
+	(*JoinTokenResponse)(nil),               // 130: hizo.v1.JoinTokenResponse
+	(*ApproveRequest)(nil),                  // 131: hizo.v1.ApproveRequest
+	(*QuarantineRequest)(nil),               // 132: hizo.v1.QuarantineRequest
+	(*RemoveRequest)(nil),                   // 133: hizo.v1.RemoveRequest
+	(*RemoveResponse)(nil),                  // 134: hizo.v1.RemoveResponse
+	nil,                                     // 135: hizo.v1.WhoAmIResponse.ClaimsEntry
+	nil,                                     // 136: hizo.v1.PutRequest.FieldsEntry
+	nil,                                     // 137: hizo.v1.PutRequest.TextEntry
+	nil,                                     // 138: hizo.v1.UpdateRequest.SetEntry
+	nil,                                     // 139: hizo.v1.UpdateRequest.TextEntry
+	(*FieldsRequest_Ref)(nil),               // 140: hizo.v1.FieldsRequest.Ref
+	(*FieldsResponse_Field)(nil),            // 141: hizo.v1.FieldsResponse.Field
+	nil,                                     // 142: hizo.v1.RevealResponse.FieldsEntry
+	nil,                                     // 143: hizo.v1.RevealResponse.TextEntry
+	(*InjectRequest_Ref)(nil),               // 144: hizo.v1.InjectRequest.Ref
+	(*InjectRequest_EncryptedVariable)(nil), // 145: hizo.v1.InjectRequest.EncryptedVariable
+	(*InjectRequest_Whole)(nil),             // 146: hizo.v1.InjectRequest.Whole
+	(*InjectResponse_Value)(nil),            // 147: hizo.v1.InjectResponse.Value
+	(*InjectResponse_Variable)(nil),         // 148: hizo.v1.InjectResponse.Variable
+	(*InjectResponse_Whole)(nil),            // 149: hizo.v1.InjectResponse.Whole
+	nil,                                     // 150: hizo.v1.InjectResponse.Whole.SealedEntry
+	(*ListInjectableResponse_Secret)(nil),   // 151: hizo.v1.ListInjectableResponse.Secret
+	(*ListSecretsResponse_Item)(nil),        // 152: hizo.v1.ListSecretsResponse.Item
+	(*VersionsResponse_Item)(nil),           // 153: hizo.v1.VersionsResponse.Item
+	nil,                                     // 154: hizo.v1.SecretMetadata.CustomEntry
+	nil,                                     // 155: hizo.v1.PutMetadataRequest.CustomEntry
+	nil,                                     // 156: hizo.v1.PutMetadataRequest.ExpiresUnixEntry
+	(*GetIdentityResponse_Credential)(nil),  // 157: hizo.v1.GetIdentityResponse.Credential
+	(*GetIdentityResponse_Consumer)(nil),    // 158: hizo.v1.GetIdentityResponse.Consumer
+	(*GetPermissionsResponse_Item)(nil),     // 159: hizo.v1.GetPermissionsResponse.Item
+	nil,                                     // 160: hizo.v1.AuditRecord.ClaimsEntry
+	(*GetOverviewResponse_Item)(nil),        // 161: hizo.v1.GetOverviewResponse.Item
+	(*WhoCanRequest)(nil),                   // 162: hizo.v1.WhoCanRequest
+	(*WhoCanResponse)(nil),                  // 163: hizo.v1.WhoCanResponse
 }
 var file_hizov1_hizo_proto_depIdxs = []int32{
-	134, // 0: hizo.v1.WhoAmIResponse.claims:type_name -> hizo.v1.WhoAmIResponse.ClaimsEntry
-	65,  // 1: hizo.v1.WhoAmIResponse.vault_roles:type_name -> hizo.v1.RoleBinding
-	16,  // 2: hizo.v1.Vault.usage:type_name -> hizo.v1.QuotaUsage
-	15,  // 3: hizo.v1.DelegateResponse.vault:type_name -> hizo.v1.Vault
-	20,  // 4: hizo.v1.ListSharesResponse.shares:type_name -> hizo.v1.Share
-	15,  // 5: hizo.v1.ListVaultsResponse.vaults:type_name -> hizo.v1.Vault
-	135, // 6: hizo.v1.PutRequest.fields:type_name -> hizo.v1.PutRequest.FieldsEntry
-	136, // 7: hizo.v1.PutRequest.text:type_name -> hizo.v1.PutRequest.TextEntry
-	137, // 8: hizo.v1.UpdateRequest.set:type_name -> hizo.v1.UpdateRequest.SetEntry
-	138, // 9: hizo.v1.UpdateRequest.text:type_name -> hizo.v1.UpdateRequest.TextEntry
-	139, // 10: hizo.v1.FieldsRequest.refs:type_name -> hizo.v1.FieldsRequest.Ref
-	140, // 11: hizo.v1.FieldsResponse.fields:type_name -> hizo.v1.FieldsResponse.Field
-	141, // 12: hizo.v1.RevealResponse.fields:type_name -> hizo.v1.RevealResponse.FieldsEntry
-	142, // 13: hizo.v1.RevealResponse.text:type_name -> hizo.v1.RevealResponse.TextEntry
-	46,  // 14: hizo.v1.RevealResponse.metadata:type_name -> hizo.v1.SecretMetadata
-	143, // 15: hizo.v1.InjectRequest.refs:type_name -> hizo.v1.InjectRequest.Ref
-	144, // 16: hizo.v1.InjectRequest.encrypted:type_name -> hizo.v1.InjectRequest.EncryptedVariable
-	145, // 17: hizo.v1.InjectRequest.whole:type_name -> hizo.v1.InjectRequest.Whole
-	146, // 18: hizo.v1.InjectResponse.values:type_name -> hizo.v1.InjectResponse.Value
-	147, // 19: hizo.v1.InjectResponse.variables:type_name -> hizo.v1.InjectResponse.Variable
-	148, // 20: hizo.v1.InjectResponse.whole:type_name -> hizo.v1.InjectResponse.Whole
+	135, // 0: hizo.v1.WhoAmIResponse.claims:type_name -> hizo.v1.WhoAmIResponse.ClaimsEntry
+	66,  // 1: hizo.v1.WhoAmIResponse.vault_roles:type_name -> hizo.v1.RoleBinding
+	17,  // 2: hizo.v1.Vault.usage:type_name -> hizo.v1.QuotaUsage
+	16,  // 3: hizo.v1.DelegateResponse.vault:type_name -> hizo.v1.Vault
+	21,  // 4: hizo.v1.ListSharesResponse.shares:type_name -> hizo.v1.Share
+	16,  // 5: hizo.v1.ListVaultsResponse.vaults:type_name -> hizo.v1.Vault
+	136, // 6: hizo.v1.PutRequest.fields:type_name -> hizo.v1.PutRequest.FieldsEntry
+	137, // 7: hizo.v1.PutRequest.text:type_name -> hizo.v1.PutRequest.TextEntry
+	138, // 8: hizo.v1.UpdateRequest.set:type_name -> hizo.v1.UpdateRequest.SetEntry
+	139, // 9: hizo.v1.UpdateRequest.text:type_name -> hizo.v1.UpdateRequest.TextEntry
+	140, // 10: hizo.v1.FieldsRequest.refs:type_name -> hizo.v1.FieldsRequest.Ref
+	141, // 11: hizo.v1.FieldsResponse.fields:type_name -> hizo.v1.FieldsResponse.Field
+	142, // 12: hizo.v1.RevealResponse.fields:type_name -> hizo.v1.RevealResponse.FieldsEntry
+	143, // 13: hizo.v1.RevealResponse.text:type_name -> hizo.v1.RevealResponse.TextEntry
+	47,  // 14: hizo.v1.RevealResponse.metadata:type_name -> hizo.v1.SecretMetadata
+	144, // 15: hizo.v1.InjectRequest.refs:type_name -> hizo.v1.InjectRequest.Ref
+	145, // 16: hizo.v1.InjectRequest.encrypted:type_name -> hizo.v1.InjectRequest.EncryptedVariable
+	146, // 17: hizo.v1.InjectRequest.whole:type_name -> hizo.v1.InjectRequest.Whole
+	147, // 18: hizo.v1.InjectResponse.values:type_name -> hizo.v1.InjectResponse.Value
+	148, // 19: hizo.v1.InjectResponse.variables:type_name -> hizo.v1.InjectResponse.Variable
+	149, // 20: hizo.v1.InjectResponse.whole:type_name -> hizo.v1.InjectResponse.Whole
 	3,   // 21: hizo.v1.StartRequest.jwt:type_name -> hizo.v1.LoginTokenRequest
 	1,   // 22: hizo.v1.StartRequest.secret_id:type_name -> hizo.v1.LoginWorkloadRequest
 	2,   // 23: hizo.v1.StartRequest.certificate:type_name -> hizo.v1.LoginCertificateRequest
 	4,   // 24: hizo.v1.StartRequest.spiffe:type_name -> hizo.v1.LoginSPIFFERequest
-	33,  // 25: hizo.v1.StartRequest.inject:type_name -> hizo.v1.InjectRequest
-	34,  // 26: hizo.v1.StartResponse.inject:type_name -> hizo.v1.InjectResponse
+	34,  // 25: hizo.v1.StartRequest.inject:type_name -> hizo.v1.InjectRequest
+	35,  // 26: hizo.v1.StartResponse.inject:type_name -> hizo.v1.InjectResponse
 	6,   // 27: hizo.v1.StartResponse.login:type_name -> hizo.v1.LoginResponse
-	150, // 28: hizo.v1.ListInjectableResponse.secrets:type_name -> hizo.v1.ListInjectableResponse.Secret
-	151, // 29: hizo.v1.ListSecretsResponse.items:type_name -> hizo.v1.ListSecretsResponse.Item
-	152, // 30: hizo.v1.VersionsResponse.items:type_name -> hizo.v1.VersionsResponse.Item
-	46,  // 31: hizo.v1.VersionsResponse.metadata:type_name -> hizo.v1.SecretMetadata
-	153, // 32: hizo.v1.SecretMetadata.custom:type_name -> hizo.v1.SecretMetadata.CustomEntry
-	154, // 33: hizo.v1.PutMetadataRequest.custom:type_name -> hizo.v1.PutMetadataRequest.CustomEntry
-	60,  // 34: hizo.v1.GetIdentityResponse.identity:type_name -> hizo.v1.Identity
-	155, // 35: hizo.v1.GetIdentityResponse.credentials:type_name -> hizo.v1.GetIdentityResponse.Credential
-	156, // 36: hizo.v1.GetIdentityResponse.consumers:type_name -> hizo.v1.GetIdentityResponse.Consumer
-	54,  // 37: hizo.v1.ListGrantsResponse.grants:type_name -> hizo.v1.Grant
-	65,  // 38: hizo.v1.Identity.vault_roles:type_name -> hizo.v1.RoleBinding
-	60,  // 39: hizo.v1.ListIdentitiesResponse.identities:type_name -> hizo.v1.Identity
-	65,  // 40: hizo.v1.ListRolesResponse.bindings:type_name -> hizo.v1.RoleBinding
-	77,  // 41: hizo.v1.ListPoliciesResponse.policies:type_name -> hizo.v1.Policy
-	157, // 42: hizo.v1.GetPermissionsResponse.items:type_name -> hizo.v1.GetPermissionsResponse.Item
-	158, // 43: hizo.v1.AuditRecord.claims:type_name -> hizo.v1.AuditRecord.ClaimsEntry
-	87,  // 44: hizo.v1.SearchResponse.records:type_name -> hizo.v1.AuditRecord
-	91,  // 45: hizo.v1.SearchResponse.gap:type_name -> hizo.v1.AuditGap
-	94,  // 46: hizo.v1.WhoResponse.releases:type_name -> hizo.v1.Release
-	91,  // 47: hizo.v1.WhoResponse.gap:type_name -> hizo.v1.AuditGap
-	97,  // 48: hizo.v1.WhatResponse.values:type_name -> hizo.v1.ReceivedValue
-	91,  // 49: hizo.v1.WhatResponse.gap:type_name -> hizo.v1.AuditGap
-	94,  // 50: hizo.v1.ReceivedValue.last:type_name -> hizo.v1.Release
-	87,  // 51: hizo.v1.ProveResponse.record:type_name -> hizo.v1.AuditRecord
-	159, // 52: hizo.v1.StatusResponse.problems:type_name -> hizo.v1.GetOverviewResponse.Item
-	110, // 53: hizo.v1.MembersResponse.members:type_name -> hizo.v1.Member
-	149, // 54: hizo.v1.InjectResponse.Whole.sealed:type_name -> hizo.v1.InjectResponse.Whole.SealedEntry
-	42,  // 55: hizo.v1.InjectResponse.Whole.versions:type_name -> hizo.v1.VersionsResponse
-	46,  // 56: hizo.v1.InjectResponse.Whole.metadata:type_name -> hizo.v1.SecretMetadata
-	0,   // 57: hizo.v1.AuthService.Login:input_type -> hizo.v1.LoginRequest
-	1,   // 58: hizo.v1.AuthService.LoginWorkload:input_type -> hizo.v1.LoginWorkloadRequest
-	2,   // 59: hizo.v1.AuthService.LoginCertificate:input_type -> hizo.v1.LoginCertificateRequest
-	3,   // 60: hizo.v1.AuthService.LoginToken:input_type -> hizo.v1.LoginTokenRequest
-	4,   // 61: hizo.v1.AuthService.LoginSPIFFE:input_type -> hizo.v1.LoginSPIFFERequest
-	5,   // 62: hizo.v1.AuthService.Enroll:input_type -> hizo.v1.EnrollRequest
-	7,   // 63: hizo.v1.AuthService.Logout:input_type -> hizo.v1.LogoutRequest
-	9,   // 64: hizo.v1.AuthService.Renew:input_type -> hizo.v1.RenewRequest
-	10,  // 65: hizo.v1.AuthService.WhoAmI:input_type -> hizo.v1.WhoAmIRequest
-	12,  // 66: hizo.v1.VaultService.CreateVault:input_type -> hizo.v1.CreateVaultRequest
-	13,  // 67: hizo.v1.VaultService.DeleteVault:input_type -> hizo.v1.DeleteVaultRequest
-	24,  // 68: hizo.v1.VaultService.ListVaults:input_type -> hizo.v1.ListVaultsRequest
-	17,  // 69: hizo.v1.VaultService.Delegate:input_type -> hizo.v1.DelegateRequest
-	19,  // 70: hizo.v1.VaultService.AddShare:input_type -> hizo.v1.ShareRequest
-	19,  // 71: hizo.v1.VaultService.RemoveShare:input_type -> hizo.v1.ShareRequest
-	22,  // 72: hizo.v1.VaultService.ListShares:input_type -> hizo.v1.ListSharesRequest
-	26,  // 73: hizo.v1.SecretService.Put:input_type -> hizo.v1.PutRequest
-	27,  // 74: hizo.v1.SecretService.Update:input_type -> hizo.v1.UpdateRequest
-	28,  // 75: hizo.v1.SecretService.Fields:input_type -> hizo.v1.FieldsRequest
-	31,  // 76: hizo.v1.SecretService.Reveal:input_type -> hizo.v1.RevealRequest
-	33,  // 77: hizo.v1.SecretService.Inject:input_type -> hizo.v1.InjectRequest
-	35,  // 78: hizo.v1.SecretService.Start:input_type -> hizo.v1.StartRequest
-	37,  // 79: hizo.v1.SecretService.ListInjectable:input_type -> hizo.v1.ListInjectableRequest
-	39,  // 80: hizo.v1.SecretService.List:input_type -> hizo.v1.ListSecretsRequest
-	41,  // 81: hizo.v1.SecretService.Versions:input_type -> hizo.v1.VersionsRequest
-	43,  // 82: hizo.v1.SecretService.Delete:input_type -> hizo.v1.ChangeVersionsRequest
-	43,  // 83: hizo.v1.SecretService.Undelete:input_type -> hizo.v1.ChangeVersionsRequest
-	43,  // 84: hizo.v1.SecretService.Destroy:input_type -> hizo.v1.ChangeVersionsRequest
-	44,  // 85: hizo.v1.SecretService.Purge:input_type -> hizo.v1.PurgeRequest
-	47,  // 86: hizo.v1.SecretService.PutMetadata:input_type -> hizo.v1.PutMetadataRequest
-	58,  // 87: hizo.v1.IdentityService.CreateUser:input_type -> hizo.v1.CreateUserRequest
-	61,  // 88: hizo.v1.IdentityService.ListUsers:input_type -> hizo.v1.ListIdentitiesRequest
-	63,  // 89: hizo.v1.IdentityService.DisableUser:input_type -> hizo.v1.DisableRequest
-	59,  // 90: hizo.v1.IdentityService.SetPassword:input_type -> hizo.v1.SetPasswordRequest
-	64,  // 91: hizo.v1.IdentityService.GrantRole:input_type -> hizo.v1.RoleRequest
-	64,  // 92: hizo.v1.IdentityService.RevokeRole:input_type -> hizo.v1.RoleRequest
-	67,  // 93: hizo.v1.IdentityService.ListRoles:input_type -> hizo.v1.ListRolesRequest
-	69,  // 94: hizo.v1.IdentityService.CreateWorkload:input_type -> hizo.v1.CreateWorkloadRequest
-	61,  // 95: hizo.v1.IdentityService.ListWorkloads:input_type -> hizo.v1.ListIdentitiesRequest
-	63,  // 96: hizo.v1.IdentityService.DisableWorkload:input_type -> hizo.v1.DisableRequest
-	70,  // 97: hizo.v1.IdentityService.CreateSecretID:input_type -> hizo.v1.CreateSecretIDRequest
-	72,  // 98: hizo.v1.IdentityService.IssueCertificate:input_type -> hizo.v1.IssueCertificateRequest
-	74,  // 99: hizo.v1.IdentityService.RevokeTokens:input_type -> hizo.v1.RevokeTokensRequest
-	53,  // 100: hizo.v1.IdentityService.ListGrants:input_type -> hizo.v1.ListGrantsRequest
-	56,  // 101: hizo.v1.IdentityService.RevokeGrant:input_type -> hizo.v1.RevokeGrantRequest
-	50,  // 102: hizo.v1.IdentityService.Get:input_type -> hizo.v1.GetIdentityRequest
-	52,  // 103: hizo.v1.IdentityService.Stop:input_type -> hizo.v1.StopIdentityRequest
-	76,  // 104: hizo.v1.PolicyService.PutPolicy:input_type -> hizo.v1.PutPolicyRequest
-	78,  // 105: hizo.v1.PolicyService.ListPolicies:input_type -> hizo.v1.ListPoliciesRequest
-	80,  // 106: hizo.v1.PolicyService.GetPolicy:input_type -> hizo.v1.GetPolicyRequest
-	81,  // 107: hizo.v1.PolicyService.DeletePolicy:input_type -> hizo.v1.DeletePolicyRequest
-	83,  // 108: hizo.v1.PolicyService.Explain:input_type -> hizo.v1.ExplainRequest
-	160, // 109: hizo.v1.PolicyService.Who:input_type -> hizo.v1.WhoCanRequest
-	84,  // 110: hizo.v1.PolicyService.GetPermissions:input_type -> hizo.v1.GetPermissionsRequest
-	88,  // 111: hizo.v1.AuditService.Tail:input_type -> hizo.v1.TailRequest
-	89,  // 112: hizo.v1.AuditService.Search:input_type -> hizo.v1.SearchRequest
-	92,  // 113: hizo.v1.AuditService.Who:input_type -> hizo.v1.WhoRequest
-	95,  // 114: hizo.v1.AuditService.What:input_type -> hizo.v1.WhatRequest
-	98,  // 115: hizo.v1.AuditService.Export:input_type -> hizo.v1.ExportRequest
-	100, // 116: hizo.v1.AuditService.Prove:input_type -> hizo.v1.ProveRequest
-	102, // 117: hizo.v1.AuditService.LatestCheckpoint:input_type -> hizo.v1.CheckpointRequest
-	104, // 118: hizo.v1.ClusterService.Init:input_type -> hizo.v1.InitRequest
-	106, // 119: hizo.v1.ClusterService.Status:input_type -> hizo.v1.StatusRequest
-	108, // 120: hizo.v1.ClusterService.Members:input_type -> hizo.v1.MembersRequest
-	122, // 121: hizo.v1.ClusterService.Unseal:input_type -> hizo.v1.UnsealRequest
-	124, // 122: hizo.v1.ClusterService.ApproveAccess:input_type -> hizo.v1.ApproveAccessRequest
-	126, // 123: hizo.v1.ClusterService.Seal:input_type -> hizo.v1.SealRequest
-	128, // 124: hizo.v1.ClusterService.CreateJoinToken:input_type -> hizo.v1.JoinTokenRequest
-	113, // 125: hizo.v1.ClusterService.Attest:input_type -> hizo.v1.AttestRequest
-	130, // 126: hizo.v1.ClusterService.Approve:input_type -> hizo.v1.ApproveRequest
-	131, // 127: hizo.v1.ClusterService.Quarantine:input_type -> hizo.v1.QuarantineRequest
-	132, // 128: hizo.v1.ClusterService.Remove:input_type -> hizo.v1.RemoveRequest
-	111, // 129: hizo.v1.ClusterService.Promote:input_type -> hizo.v1.PromoteRequest
-	112, // 130: hizo.v1.ClusterService.Demote:input_type -> hizo.v1.DemoteRequest
-	115, // 131: hizo.v1.ClusterService.TransferLeader:input_type -> hizo.v1.TransferLeaderRequest
-	117, // 132: hizo.v1.ClusterService.CorrectTime:input_type -> hizo.v1.CorrectTimeRequest
-	119, // 133: hizo.v1.ClusterService.GetMembership:input_type -> hizo.v1.GetMembershipRequest
-	121, // 134: hizo.v1.ClusterService.SetMembership:input_type -> hizo.v1.SetMembershipRequest
-	6,   // 135: hizo.v1.AuthService.Login:output_type -> hizo.v1.LoginResponse
-	6,   // 136: hizo.v1.AuthService.LoginWorkload:output_type -> hizo.v1.LoginResponse
-	6,   // 137: hizo.v1.AuthService.LoginCertificate:output_type -> hizo.v1.LoginResponse
-	6,   // 138: hizo.v1.AuthService.LoginToken:output_type -> hizo.v1.LoginResponse
-	6,   // 139: hizo.v1.AuthService.LoginSPIFFE:output_type -> hizo.v1.LoginResponse
-	6,   // 140: hizo.v1.AuthService.Enroll:output_type -> hizo.v1.LoginResponse
-	8,   // 141: hizo.v1.AuthService.Logout:output_type -> hizo.v1.LogoutResponse
-	6,   // 142: hizo.v1.AuthService.Renew:output_type -> hizo.v1.LoginResponse
-	11,  // 143: hizo.v1.AuthService.WhoAmI:output_type -> hizo.v1.WhoAmIResponse
-	15,  // 144: hizo.v1.VaultService.CreateVault:output_type -> hizo.v1.Vault
-	14,  // 145: hizo.v1.VaultService.DeleteVault:output_type -> hizo.v1.DeleteVaultResponse
-	25,  // 146: hizo.v1.VaultService.ListVaults:output_type -> hizo.v1.ListVaultsResponse
-	18,  // 147: hizo.v1.VaultService.Delegate:output_type -> hizo.v1.DelegateResponse
-	20,  // 148: hizo.v1.VaultService.AddShare:output_type -> hizo.v1.Share
-	21,  // 149: hizo.v1.VaultService.RemoveShare:output_type -> hizo.v1.RemoveShareResponse
-	23,  // 150: hizo.v1.VaultService.ListShares:output_type -> hizo.v1.ListSharesResponse
-	30,  // 151: hizo.v1.SecretService.Put:output_type -> hizo.v1.PutResponse
-	30,  // 152: hizo.v1.SecretService.Update:output_type -> hizo.v1.PutResponse
-	29,  // 153: hizo.v1.SecretService.Fields:output_type -> hizo.v1.FieldsResponse
-	32,  // 154: hizo.v1.SecretService.Reveal:output_type -> hizo.v1.RevealResponse
-	34,  // 155: hizo.v1.SecretService.Inject:output_type -> hizo.v1.InjectResponse
-	36,  // 156: hizo.v1.SecretService.Start:output_type -> hizo.v1.StartResponse
-	38,  // 157: hizo.v1.SecretService.ListInjectable:output_type -> hizo.v1.ListInjectableResponse
-	40,  // 158: hizo.v1.SecretService.List:output_type -> hizo.v1.ListSecretsResponse
-	42,  // 159: hizo.v1.SecretService.Versions:output_type -> hizo.v1.VersionsResponse
-	49,  // 160: hizo.v1.SecretService.Delete:output_type -> hizo.v1.ChangeVersionsResponse
-	49,  // 161: hizo.v1.SecretService.Undelete:output_type -> hizo.v1.ChangeVersionsResponse
-	49,  // 162: hizo.v1.SecretService.Destroy:output_type -> hizo.v1.ChangeVersionsResponse
-	45,  // 163: hizo.v1.SecretService.Purge:output_type -> hizo.v1.PurgeResponse
-	48,  // 164: hizo.v1.SecretService.PutMetadata:output_type -> hizo.v1.PutMetadataResponse
-	60,  // 165: hizo.v1.IdentityService.CreateUser:output_type -> hizo.v1.Identity
-	62,  // 166: hizo.v1.IdentityService.ListUsers:output_type -> hizo.v1.ListIdentitiesResponse
-	60,  // 167: hizo.v1.IdentityService.DisableUser:output_type -> hizo.v1.Identity
-	60,  // 168: hizo.v1.IdentityService.SetPassword:output_type -> hizo.v1.Identity
-	66,  // 169: hizo.v1.IdentityService.GrantRole:output_type -> hizo.v1.RoleResponse
-	66,  // 170: hizo.v1.IdentityService.RevokeRole:output_type -> hizo.v1.RoleResponse
-	68,  // 171: hizo.v1.IdentityService.ListRoles:output_type -> hizo.v1.ListRolesResponse
-	60,  // 172: hizo.v1.IdentityService.CreateWorkload:output_type -> hizo.v1.Identity
-	62,  // 173: hizo.v1.IdentityService.ListWorkloads:output_type -> hizo.v1.ListIdentitiesResponse
-	60,  // 174: hizo.v1.IdentityService.DisableWorkload:output_type -> hizo.v1.Identity
-	71,  // 175: hizo.v1.IdentityService.CreateSecretID:output_type -> hizo.v1.CreateSecretIDResponse
-	73,  // 176: hizo.v1.IdentityService.IssueCertificate:output_type -> hizo.v1.IssueCertificateResponse
-	75,  // 177: hizo.v1.IdentityService.RevokeTokens:output_type -> hizo.v1.RevokeTokensResponse
-	55,  // 178: hizo.v1.IdentityService.ListGrants:output_type -> hizo.v1.ListGrantsResponse
-	57,  // 179: hizo.v1.IdentityService.RevokeGrant:output_type -> hizo.v1.RevokeGrantResponse
-	51,  // 180: hizo.v1.IdentityService.Get:output_type -> hizo.v1.GetIdentityResponse
-	60,  // 181: hizo.v1.IdentityService.Stop:output_type -> hizo.v1.Identity
-	77,  // 182: hizo.v1.PolicyService.PutPolicy:output_type -> hizo.v1.Policy
-	79,  // 183: hizo.v1.PolicyService.ListPolicies:output_type -> hizo.v1.ListPoliciesResponse
-	77,  // 184: hizo.v1.PolicyService.GetPolicy:output_type -> hizo.v1.Policy
-	82,  // 185: hizo.v1.PolicyService.DeletePolicy:output_type -> hizo.v1.DeletePolicyResponse
-	86,  // 186: hizo.v1.PolicyService.Explain:output_type -> hizo.v1.ExplainResponse
-	161, // 187: hizo.v1.PolicyService.Who:output_type -> hizo.v1.WhoCanResponse
-	85,  // 188: hizo.v1.PolicyService.GetPermissions:output_type -> hizo.v1.GetPermissionsResponse
-	87,  // 189: hizo.v1.AuditService.Tail:output_type -> hizo.v1.AuditRecord
-	90,  // 190: hizo.v1.AuditService.Search:output_type -> hizo.v1.SearchResponse
-	93,  // 191: hizo.v1.AuditService.Who:output_type -> hizo.v1.WhoResponse
-	96,  // 192: hizo.v1.AuditService.What:output_type -> hizo.v1.WhatResponse
-	99,  // 193: hizo.v1.AuditService.Export:output_type -> hizo.v1.ExportChunk
-	101, // 194: hizo.v1.AuditService.Prove:output_type -> hizo.v1.ProveResponse
-	103, // 195: hizo.v1.AuditService.LatestCheckpoint:output_type -> hizo.v1.CheckpointResponse
-	105, // 196: hizo.v1.ClusterService.Init:output_type -> hizo.v1.InitResponse
-	107, // 197: hizo.v1.ClusterService.Status:output_type -> hizo.v1.StatusResponse
-	109, // 198: hizo.v1.ClusterService.Members:output_type -> hizo.v1.MembersResponse
-	123, // 199: hizo.v1.ClusterService.Unseal:output_type -> hizo.v1.UnsealResponse
-	125, // 200: hizo.v1.ClusterService.ApproveAccess:output_type -> hizo.v1.ApproveAccessResponse
-	127, // 201: hizo.v1.ClusterService.Seal:output_type -> hizo.v1.SealResponse
-	129, // 202: hizo.v1.ClusterService.CreateJoinToken:output_type -> hizo.v1.JoinTokenResponse
-	114, // 203: hizo.v1.ClusterService.Attest:output_type -> hizo.v1.AttestResponse
-	110, // 204: hizo.v1.ClusterService.Approve:output_type -> hizo.v1.Member
-	110, // 205: hizo.v1.ClusterService.Quarantine:output_type -> hizo.v1.Member
-	133, // 206: hizo.v1.ClusterService.Remove:output_type -> hizo.v1.RemoveResponse
-	110, // 207: hizo.v1.ClusterService.Promote:output_type -> hizo.v1.Member
-	110, // 208: hizo.v1.ClusterService.Demote:output_type -> hizo.v1.Member
-	116, // 209: hizo.v1.ClusterService.TransferLeader:output_type -> hizo.v1.TransferLeaderResponse
-	118, // 210: hizo.v1.ClusterService.CorrectTime:output_type -> hizo.v1.CorrectTimeResponse
-	120, // 211: hizo.v1.ClusterService.GetMembership:output_type -> hizo.v1.MembershipSettings
-	120, // 212: hizo.v1.ClusterService.SetMembership:output_type -> hizo.v1.MembershipSettings
-	135, // [135:213] is the sub-list for method output_type
-	57,  // [57:135] is the sub-list for method input_type
-	57,  // [57:57] is the sub-list for extension type_name
-	57,  // [57:57] is the sub-list for extension extendee
-	0,   // [0:57] is the sub-list for field type_name
+	151, // 28: hizo.v1.ListInjectableResponse.secrets:type_name -> hizo.v1.ListInjectableResponse.Secret
+	152, // 29: hizo.v1.ListSecretsResponse.items:type_name -> hizo.v1.ListSecretsResponse.Item
+	153, // 30: hizo.v1.VersionsResponse.items:type_name -> hizo.v1.VersionsResponse.Item
+	47,  // 31: hizo.v1.VersionsResponse.metadata:type_name -> hizo.v1.SecretMetadata
+	152, // 32: hizo.v1.VersionsResponse.summary:type_name -> hizo.v1.ListSecretsResponse.Item
+	154, // 33: hizo.v1.SecretMetadata.custom:type_name -> hizo.v1.SecretMetadata.CustomEntry
+	155, // 34: hizo.v1.PutMetadataRequest.custom:type_name -> hizo.v1.PutMetadataRequest.CustomEntry
+	156, // 35: hizo.v1.PutMetadataRequest.expires_unix:type_name -> hizo.v1.PutMetadataRequest.ExpiresUnixEntry
+	61,  // 36: hizo.v1.GetIdentityResponse.identity:type_name -> hizo.v1.Identity
+	157, // 37: hizo.v1.GetIdentityResponse.credentials:type_name -> hizo.v1.GetIdentityResponse.Credential
+	158, // 38: hizo.v1.GetIdentityResponse.consumers:type_name -> hizo.v1.GetIdentityResponse.Consumer
+	55,  // 39: hizo.v1.ListGrantsResponse.grants:type_name -> hizo.v1.Grant
+	66,  // 40: hizo.v1.Identity.vault_roles:type_name -> hizo.v1.RoleBinding
+	61,  // 41: hizo.v1.ListIdentitiesResponse.identities:type_name -> hizo.v1.Identity
+	66,  // 42: hizo.v1.ListRolesResponse.bindings:type_name -> hizo.v1.RoleBinding
+	78,  // 43: hizo.v1.ListPoliciesResponse.policies:type_name -> hizo.v1.Policy
+	159, // 44: hizo.v1.GetPermissionsResponse.items:type_name -> hizo.v1.GetPermissionsResponse.Item
+	160, // 45: hizo.v1.AuditRecord.claims:type_name -> hizo.v1.AuditRecord.ClaimsEntry
+	88,  // 46: hizo.v1.SearchResponse.records:type_name -> hizo.v1.AuditRecord
+	92,  // 47: hizo.v1.SearchResponse.gap:type_name -> hizo.v1.AuditGap
+	95,  // 48: hizo.v1.WhoResponse.releases:type_name -> hizo.v1.Release
+	92,  // 49: hizo.v1.WhoResponse.gap:type_name -> hizo.v1.AuditGap
+	98,  // 50: hizo.v1.WhatResponse.values:type_name -> hizo.v1.ReceivedValue
+	92,  // 51: hizo.v1.WhatResponse.gap:type_name -> hizo.v1.AuditGap
+	95,  // 52: hizo.v1.ReceivedValue.last:type_name -> hizo.v1.Release
+	88,  // 53: hizo.v1.ProveResponse.record:type_name -> hizo.v1.AuditRecord
+	161, // 54: hizo.v1.StatusResponse.problems:type_name -> hizo.v1.GetOverviewResponse.Item
+	111, // 55: hizo.v1.MembersResponse.members:type_name -> hizo.v1.Member
+	150, // 56: hizo.v1.InjectResponse.Whole.sealed:type_name -> hizo.v1.InjectResponse.Whole.SealedEntry
+	43,  // 57: hizo.v1.InjectResponse.Whole.versions:type_name -> hizo.v1.VersionsResponse
+	47,  // 58: hizo.v1.InjectResponse.Whole.metadata:type_name -> hizo.v1.SecretMetadata
+	0,   // 59: hizo.v1.AuthService.Login:input_type -> hizo.v1.LoginRequest
+	1,   // 60: hizo.v1.AuthService.LoginWorkload:input_type -> hizo.v1.LoginWorkloadRequest
+	2,   // 61: hizo.v1.AuthService.LoginCertificate:input_type -> hizo.v1.LoginCertificateRequest
+	3,   // 62: hizo.v1.AuthService.LoginToken:input_type -> hizo.v1.LoginTokenRequest
+	4,   // 63: hizo.v1.AuthService.LoginSPIFFE:input_type -> hizo.v1.LoginSPIFFERequest
+	5,   // 64: hizo.v1.AuthService.Enroll:input_type -> hizo.v1.EnrollRequest
+	7,   // 65: hizo.v1.AuthService.Logout:input_type -> hizo.v1.LogoutRequest
+	9,   // 66: hizo.v1.AuthService.Renew:input_type -> hizo.v1.RenewRequest
+	10,  // 67: hizo.v1.AuthService.WhoAmI:input_type -> hizo.v1.WhoAmIRequest
+	12,  // 68: hizo.v1.VaultService.CreateVault:input_type -> hizo.v1.CreateVaultRequest
+	13,  // 69: hizo.v1.VaultService.DeleteVault:input_type -> hizo.v1.DeleteVaultRequest
+	15,  // 70: hizo.v1.VaultService.SetMaxAge:input_type -> hizo.v1.SetMaxAgeRequest
+	25,  // 71: hizo.v1.VaultService.ListVaults:input_type -> hizo.v1.ListVaultsRequest
+	18,  // 72: hizo.v1.VaultService.Delegate:input_type -> hizo.v1.DelegateRequest
+	20,  // 73: hizo.v1.VaultService.AddShare:input_type -> hizo.v1.ShareRequest
+	20,  // 74: hizo.v1.VaultService.RemoveShare:input_type -> hizo.v1.ShareRequest
+	23,  // 75: hizo.v1.VaultService.ListShares:input_type -> hizo.v1.ListSharesRequest
+	27,  // 76: hizo.v1.SecretService.Put:input_type -> hizo.v1.PutRequest
+	28,  // 77: hizo.v1.SecretService.Update:input_type -> hizo.v1.UpdateRequest
+	29,  // 78: hizo.v1.SecretService.Fields:input_type -> hizo.v1.FieldsRequest
+	32,  // 79: hizo.v1.SecretService.Reveal:input_type -> hizo.v1.RevealRequest
+	34,  // 80: hizo.v1.SecretService.Inject:input_type -> hizo.v1.InjectRequest
+	36,  // 81: hizo.v1.SecretService.Start:input_type -> hizo.v1.StartRequest
+	38,  // 82: hizo.v1.SecretService.ListInjectable:input_type -> hizo.v1.ListInjectableRequest
+	40,  // 83: hizo.v1.SecretService.List:input_type -> hizo.v1.ListSecretsRequest
+	42,  // 84: hizo.v1.SecretService.Versions:input_type -> hizo.v1.VersionsRequest
+	44,  // 85: hizo.v1.SecretService.Delete:input_type -> hizo.v1.ChangeVersionsRequest
+	44,  // 86: hizo.v1.SecretService.Undelete:input_type -> hizo.v1.ChangeVersionsRequest
+	44,  // 87: hizo.v1.SecretService.Destroy:input_type -> hizo.v1.ChangeVersionsRequest
+	45,  // 88: hizo.v1.SecretService.Purge:input_type -> hizo.v1.PurgeRequest
+	48,  // 89: hizo.v1.SecretService.PutMetadata:input_type -> hizo.v1.PutMetadataRequest
+	59,  // 90: hizo.v1.IdentityService.CreateUser:input_type -> hizo.v1.CreateUserRequest
+	62,  // 91: hizo.v1.IdentityService.ListUsers:input_type -> hizo.v1.ListIdentitiesRequest
+	64,  // 92: hizo.v1.IdentityService.DisableUser:input_type -> hizo.v1.DisableRequest
+	60,  // 93: hizo.v1.IdentityService.SetPassword:input_type -> hizo.v1.SetPasswordRequest
+	65,  // 94: hizo.v1.IdentityService.GrantRole:input_type -> hizo.v1.RoleRequest
+	65,  // 95: hizo.v1.IdentityService.RevokeRole:input_type -> hizo.v1.RoleRequest
+	68,  // 96: hizo.v1.IdentityService.ListRoles:input_type -> hizo.v1.ListRolesRequest
+	70,  // 97: hizo.v1.IdentityService.CreateWorkload:input_type -> hizo.v1.CreateWorkloadRequest
+	62,  // 98: hizo.v1.IdentityService.ListWorkloads:input_type -> hizo.v1.ListIdentitiesRequest
+	64,  // 99: hizo.v1.IdentityService.DisableWorkload:input_type -> hizo.v1.DisableRequest
+	71,  // 100: hizo.v1.IdentityService.CreateSecretID:input_type -> hizo.v1.CreateSecretIDRequest
+	73,  // 101: hizo.v1.IdentityService.IssueCertificate:input_type -> hizo.v1.IssueCertificateRequest
+	75,  // 102: hizo.v1.IdentityService.RevokeTokens:input_type -> hizo.v1.RevokeTokensRequest
+	54,  // 103: hizo.v1.IdentityService.ListGrants:input_type -> hizo.v1.ListGrantsRequest
+	57,  // 104: hizo.v1.IdentityService.RevokeGrant:input_type -> hizo.v1.RevokeGrantRequest
+	51,  // 105: hizo.v1.IdentityService.Get:input_type -> hizo.v1.GetIdentityRequest
+	53,  // 106: hizo.v1.IdentityService.Stop:input_type -> hizo.v1.StopIdentityRequest
+	77,  // 107: hizo.v1.PolicyService.PutPolicy:input_type -> hizo.v1.PutPolicyRequest
+	79,  // 108: hizo.v1.PolicyService.ListPolicies:input_type -> hizo.v1.ListPoliciesRequest
+	81,  // 109: hizo.v1.PolicyService.GetPolicy:input_type -> hizo.v1.GetPolicyRequest
+	82,  // 110: hizo.v1.PolicyService.DeletePolicy:input_type -> hizo.v1.DeletePolicyRequest
+	84,  // 111: hizo.v1.PolicyService.Explain:input_type -> hizo.v1.ExplainRequest
+	162, // 112: hizo.v1.PolicyService.Who:input_type -> hizo.v1.WhoCanRequest
+	85,  // 113: hizo.v1.PolicyService.GetPermissions:input_type -> hizo.v1.GetPermissionsRequest
+	89,  // 114: hizo.v1.AuditService.Tail:input_type -> hizo.v1.TailRequest
+	90,  // 115: hizo.v1.AuditService.Search:input_type -> hizo.v1.SearchRequest
+	93,  // 116: hizo.v1.AuditService.Who:input_type -> hizo.v1.WhoRequest
+	96,  // 117: hizo.v1.AuditService.What:input_type -> hizo.v1.WhatRequest
+	99,  // 118: hizo.v1.AuditService.Export:input_type -> hizo.v1.ExportRequest
+	101, // 119: hizo.v1.AuditService.Prove:input_type -> hizo.v1.ProveRequest
+	103, // 120: hizo.v1.AuditService.LatestCheckpoint:input_type -> hizo.v1.CheckpointRequest
+	105, // 121: hizo.v1.ClusterService.Init:input_type -> hizo.v1.InitRequest
+	107, // 122: hizo.v1.ClusterService.Status:input_type -> hizo.v1.StatusRequest
+	109, // 123: hizo.v1.ClusterService.Members:input_type -> hizo.v1.MembersRequest
+	123, // 124: hizo.v1.ClusterService.Unseal:input_type -> hizo.v1.UnsealRequest
+	125, // 125: hizo.v1.ClusterService.ApproveAccess:input_type -> hizo.v1.ApproveAccessRequest
+	127, // 126: hizo.v1.ClusterService.Seal:input_type -> hizo.v1.SealRequest
+	129, // 127: hizo.v1.ClusterService.CreateJoinToken:input_type -> hizo.v1.JoinTokenRequest
+	114, // 128: hizo.v1.ClusterService.Attest:input_type -> hizo.v1.AttestRequest
+	131, // 129: hizo.v1.ClusterService.Approve:input_type -> hizo.v1.ApproveRequest
+	132, // 130: hizo.v1.ClusterService.Quarantine:input_type -> hizo.v1.QuarantineRequest
+	133, // 131: hizo.v1.ClusterService.Remove:input_type -> hizo.v1.RemoveRequest
+	112, // 132: hizo.v1.ClusterService.Promote:input_type -> hizo.v1.PromoteRequest
+	113, // 133: hizo.v1.ClusterService.Demote:input_type -> hizo.v1.DemoteRequest
+	116, // 134: hizo.v1.ClusterService.TransferLeader:input_type -> hizo.v1.TransferLeaderRequest
+	118, // 135: hizo.v1.ClusterService.CorrectTime:input_type -> hizo.v1.CorrectTimeRequest
+	120, // 136: hizo.v1.ClusterService.GetMembership:input_type -> hizo.v1.GetMembershipRequest
+	122, // 137: hizo.v1.ClusterService.SetMembership:input_type -> hizo.v1.SetMembershipRequest
+	6,   // 138: hizo.v1.AuthService.Login:output_type -> hizo.v1.LoginResponse
+	6,   // 139: hizo.v1.AuthService.LoginWorkload:output_type -> hizo.v1.LoginResponse
+	6,   // 140: hizo.v1.AuthService.LoginCertificate:output_type -> hizo.v1.LoginResponse
+	6,   // 141: hizo.v1.AuthService.LoginToken:output_type -> hizo.v1.LoginResponse
+	6,   // 142: hizo.v1.AuthService.LoginSPIFFE:output_type -> hizo.v1.LoginResponse
+	6,   // 143: hizo.v1.AuthService.Enroll:output_type -> hizo.v1.LoginResponse
+	8,   // 144: hizo.v1.AuthService.Logout:output_type -> hizo.v1.LogoutResponse
+	6,   // 145: hizo.v1.AuthService.Renew:output_type -> hizo.v1.LoginResponse
+	11,  // 146: hizo.v1.AuthService.WhoAmI:output_type -> hizo.v1.WhoAmIResponse
+	16,  // 147: hizo.v1.VaultService.CreateVault:output_type -> hizo.v1.Vault
+	14,  // 148: hizo.v1.VaultService.DeleteVault:output_type -> hizo.v1.DeleteVaultResponse
+	16,  // 149: hizo.v1.VaultService.SetMaxAge:output_type -> hizo.v1.Vault
+	26,  // 150: hizo.v1.VaultService.ListVaults:output_type -> hizo.v1.ListVaultsResponse
+	19,  // 151: hizo.v1.VaultService.Delegate:output_type -> hizo.v1.DelegateResponse
+	21,  // 152: hizo.v1.VaultService.AddShare:output_type -> hizo.v1.Share
+	22,  // 153: hizo.v1.VaultService.RemoveShare:output_type -> hizo.v1.RemoveShareResponse
+	24,  // 154: hizo.v1.VaultService.ListShares:output_type -> hizo.v1.ListSharesResponse
+	31,  // 155: hizo.v1.SecretService.Put:output_type -> hizo.v1.PutResponse
+	31,  // 156: hizo.v1.SecretService.Update:output_type -> hizo.v1.PutResponse
+	30,  // 157: hizo.v1.SecretService.Fields:output_type -> hizo.v1.FieldsResponse
+	33,  // 158: hizo.v1.SecretService.Reveal:output_type -> hizo.v1.RevealResponse
+	35,  // 159: hizo.v1.SecretService.Inject:output_type -> hizo.v1.InjectResponse
+	37,  // 160: hizo.v1.SecretService.Start:output_type -> hizo.v1.StartResponse
+	39,  // 161: hizo.v1.SecretService.ListInjectable:output_type -> hizo.v1.ListInjectableResponse
+	41,  // 162: hizo.v1.SecretService.List:output_type -> hizo.v1.ListSecretsResponse
+	43,  // 163: hizo.v1.SecretService.Versions:output_type -> hizo.v1.VersionsResponse
+	50,  // 164: hizo.v1.SecretService.Delete:output_type -> hizo.v1.ChangeVersionsResponse
+	50,  // 165: hizo.v1.SecretService.Undelete:output_type -> hizo.v1.ChangeVersionsResponse
+	50,  // 166: hizo.v1.SecretService.Destroy:output_type -> hizo.v1.ChangeVersionsResponse
+	46,  // 167: hizo.v1.SecretService.Purge:output_type -> hizo.v1.PurgeResponse
+	49,  // 168: hizo.v1.SecretService.PutMetadata:output_type -> hizo.v1.PutMetadataResponse
+	61,  // 169: hizo.v1.IdentityService.CreateUser:output_type -> hizo.v1.Identity
+	63,  // 170: hizo.v1.IdentityService.ListUsers:output_type -> hizo.v1.ListIdentitiesResponse
+	61,  // 171: hizo.v1.IdentityService.DisableUser:output_type -> hizo.v1.Identity
+	61,  // 172: hizo.v1.IdentityService.SetPassword:output_type -> hizo.v1.Identity
+	67,  // 173: hizo.v1.IdentityService.GrantRole:output_type -> hizo.v1.RoleResponse
+	67,  // 174: hizo.v1.IdentityService.RevokeRole:output_type -> hizo.v1.RoleResponse
+	69,  // 175: hizo.v1.IdentityService.ListRoles:output_type -> hizo.v1.ListRolesResponse
+	61,  // 176: hizo.v1.IdentityService.CreateWorkload:output_type -> hizo.v1.Identity
+	63,  // 177: hizo.v1.IdentityService.ListWorkloads:output_type -> hizo.v1.ListIdentitiesResponse
+	61,  // 178: hizo.v1.IdentityService.DisableWorkload:output_type -> hizo.v1.Identity
+	72,  // 179: hizo.v1.IdentityService.CreateSecretID:output_type -> hizo.v1.CreateSecretIDResponse
+	74,  // 180: hizo.v1.IdentityService.IssueCertificate:output_type -> hizo.v1.IssueCertificateResponse
+	76,  // 181: hizo.v1.IdentityService.RevokeTokens:output_type -> hizo.v1.RevokeTokensResponse
+	56,  // 182: hizo.v1.IdentityService.ListGrants:output_type -> hizo.v1.ListGrantsResponse
+	58,  // 183: hizo.v1.IdentityService.RevokeGrant:output_type -> hizo.v1.RevokeGrantResponse
+	52,  // 184: hizo.v1.IdentityService.Get:output_type -> hizo.v1.GetIdentityResponse
+	61,  // 185: hizo.v1.IdentityService.Stop:output_type -> hizo.v1.Identity
+	78,  // 186: hizo.v1.PolicyService.PutPolicy:output_type -> hizo.v1.Policy
+	80,  // 187: hizo.v1.PolicyService.ListPolicies:output_type -> hizo.v1.ListPoliciesResponse
+	78,  // 188: hizo.v1.PolicyService.GetPolicy:output_type -> hizo.v1.Policy
+	83,  // 189: hizo.v1.PolicyService.DeletePolicy:output_type -> hizo.v1.DeletePolicyResponse
+	87,  // 190: hizo.v1.PolicyService.Explain:output_type -> hizo.v1.ExplainResponse
+	163, // 191: hizo.v1.PolicyService.Who:output_type -> hizo.v1.WhoCanResponse
+	86,  // 192: hizo.v1.PolicyService.GetPermissions:output_type -> hizo.v1.GetPermissionsResponse
+	88,  // 193: hizo.v1.AuditService.Tail:output_type -> hizo.v1.AuditRecord
+	91,  // 194: hizo.v1.AuditService.Search:output_type -> hizo.v1.SearchResponse
+	94,  // 195: hizo.v1.AuditService.Who:output_type -> hizo.v1.WhoResponse
+	97,  // 196: hizo.v1.AuditService.What:output_type -> hizo.v1.WhatResponse
+	100, // 197: hizo.v1.AuditService.Export:output_type -> hizo.v1.ExportChunk
+	102, // 198: hizo.v1.AuditService.Prove:output_type -> hizo.v1.ProveResponse
+	104, // 199: hizo.v1.AuditService.LatestCheckpoint:output_type -> hizo.v1.CheckpointResponse
+	106, // 200: hizo.v1.ClusterService.Init:output_type -> hizo.v1.InitResponse
+	108, // 201: hizo.v1.ClusterService.Status:output_type -> hizo.v1.StatusResponse
+	110, // 202: hizo.v1.ClusterService.Members:output_type -> hizo.v1.MembersResponse
+	124, // 203: hizo.v1.ClusterService.Unseal:output_type -> hizo.v1.UnsealResponse
+	126, // 204: hizo.v1.ClusterService.ApproveAccess:output_type -> hizo.v1.ApproveAccessResponse
+	128, // 205: hizo.v1.ClusterService.Seal:output_type -> hizo.v1.SealResponse
+	130, // 206: hizo.v1.ClusterService.CreateJoinToken:output_type -> hizo.v1.JoinTokenResponse
+	115, // 207: hizo.v1.ClusterService.Attest:output_type -> hizo.v1.AttestResponse
+	111, // 208: hizo.v1.ClusterService.Approve:output_type -> hizo.v1.Member
+	111, // 209: hizo.v1.ClusterService.Quarantine:output_type -> hizo.v1.Member
+	134, // 210: hizo.v1.ClusterService.Remove:output_type -> hizo.v1.RemoveResponse
+	111, // 211: hizo.v1.ClusterService.Promote:output_type -> hizo.v1.Member
+	111, // 212: hizo.v1.ClusterService.Demote:output_type -> hizo.v1.Member
+	117, // 213: hizo.v1.ClusterService.TransferLeader:output_type -> hizo.v1.TransferLeaderResponse
+	119, // 214: hizo.v1.ClusterService.CorrectTime:output_type -> hizo.v1.CorrectTimeResponse
+	121, // 215: hizo.v1.ClusterService.GetMembership:output_type -> hizo.v1.MembershipSettings
+	121, // 216: hizo.v1.ClusterService.SetMembership:output_type -> hizo.v1.MembershipSettings
+	138, // [138:217] is the sub-list for method output_type
+	59,  // [59:138] is the sub-list for method input_type
+	59,  // [59:59] is the sub-list for extension type_name
+	59,  // [59:59] is the sub-list for extension extendee
+	0,   // [0:59] is the sub-list for field type_name
 }
 
 func init() { file_hizov1_hizo_proto_init() }
@@ -10902,33 +11142,34 @@ func file_hizov1_hizo_proto_init() {
 	}
 	file_hizov1_access_proto_init()
 	file_hizov1_overview_proto_init()
-	file_hizov1_hizo_proto_msgTypes[22].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[24].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[26].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[23].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[25].OneofWrappers = []any{}
 	file_hizov1_hizo_proto_msgTypes[27].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[35].OneofWrappers = []any{
+	file_hizov1_hizo_proto_msgTypes[28].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[36].OneofWrappers = []any{
 		(*StartRequest_Jwt)(nil),
 		(*StartRequest_SecretId)(nil),
 		(*StartRequest_Certificate)(nil),
 		(*StartRequest_Spiffe)(nil),
 	}
-	file_hizov1_hizo_proto_msgTypes[53].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[61].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[67].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[78].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[90].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[93].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[96].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[107].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[109].OneofWrappers = []any{}
-	file_hizov1_hizo_proto_msgTypes[121].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[48].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[54].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[62].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[68].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[79].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[91].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[94].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[97].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[108].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[110].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[122].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_hizov1_hizo_proto_rawDesc), len(file_hizov1_hizo_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   159,
+			NumMessages:   161,
 			NumExtensions: 0,
 			NumServices:   7,
 		},

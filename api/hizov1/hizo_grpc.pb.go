@@ -470,6 +470,7 @@ var AuthService_ServiceDesc = grpc.ServiceDesc{
 const (
 	VaultService_CreateVault_FullMethodName = "/hizo.v1.VaultService/CreateVault"
 	VaultService_DeleteVault_FullMethodName = "/hizo.v1.VaultService/DeleteVault"
+	VaultService_SetMaxAge_FullMethodName   = "/hizo.v1.VaultService/SetMaxAge"
 	VaultService_ListVaults_FullMethodName  = "/hizo.v1.VaultService/ListVaults"
 	VaultService_Delegate_FullMethodName    = "/hizo.v1.VaultService/Delegate"
 	VaultService_AddShare_FullMethodName    = "/hizo.v1.VaultService/AddShare"
@@ -486,6 +487,8 @@ type VaultServiceClient interface {
 	// DeleteVault deletes an empty vault with its keys, roles, shares and disabled workloads. Its name
 	// cannot be used again.
 	DeleteVault(ctx context.Context, in *DeleteVaultRequest, opts ...grpc.CallOption) (*DeleteVaultResponse, error)
+	// SetMaxAge sets the age after which a field of the vault's secrets is reported as too old.
+	SetMaxAge(ctx context.Context, in *SetMaxAgeRequest, opts ...grpc.CallOption) (*Vault, error)
 	// ListVaults lists the vaults in which the caller has a role.
 	ListVaults(ctx context.Context, in *ListVaultsRequest, opts ...grpc.CallOption) (*ListVaultsResponse, error)
 	// Delegate lets a vault have its own SecurityEngineers, or changes its quota and allowlist.
@@ -520,6 +523,16 @@ func (c *vaultServiceClient) DeleteVault(ctx context.Context, in *DeleteVaultReq
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(DeleteVaultResponse)
 	err := c.cc.Invoke(ctx, VaultService_DeleteVault_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *vaultServiceClient) SetMaxAge(ctx context.Context, in *SetMaxAgeRequest, opts ...grpc.CallOption) (*Vault, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(Vault)
+	err := c.cc.Invoke(ctx, VaultService_SetMaxAge_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -585,6 +598,8 @@ type VaultServiceServer interface {
 	// DeleteVault deletes an empty vault with its keys, roles, shares and disabled workloads. Its name
 	// cannot be used again.
 	DeleteVault(context.Context, *DeleteVaultRequest) (*DeleteVaultResponse, error)
+	// SetMaxAge sets the age after which a field of the vault's secrets is reported as too old.
+	SetMaxAge(context.Context, *SetMaxAgeRequest) (*Vault, error)
 	// ListVaults lists the vaults in which the caller has a role.
 	ListVaults(context.Context, *ListVaultsRequest) (*ListVaultsResponse, error)
 	// Delegate lets a vault have its own SecurityEngineers, or changes its quota and allowlist.
@@ -610,6 +625,9 @@ func (UnimplementedVaultServiceServer) CreateVault(context.Context, *CreateVault
 }
 func (UnimplementedVaultServiceServer) DeleteVault(context.Context, *DeleteVaultRequest) (*DeleteVaultResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method DeleteVault not implemented")
+}
+func (UnimplementedVaultServiceServer) SetMaxAge(context.Context, *SetMaxAgeRequest) (*Vault, error) {
+	return nil, status.Error(codes.Unimplemented, "method SetMaxAge not implemented")
 }
 func (UnimplementedVaultServiceServer) ListVaults(context.Context, *ListVaultsRequest) (*ListVaultsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ListVaults not implemented")
@@ -679,6 +697,24 @@ func _VaultService_DeleteVault_Handler(srv interface{}, ctx context.Context, dec
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(VaultServiceServer).DeleteVault(ctx, req.(*DeleteVaultRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _VaultService_SetMaxAge_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(SetMaxAgeRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(VaultServiceServer).SetMaxAge(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: VaultService_SetMaxAge_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(VaultServiceServer).SetMaxAge(ctx, req.(*SetMaxAgeRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -789,6 +825,10 @@ var VaultService_ServiceDesc = grpc.ServiceDesc{
 			Handler:    _VaultService_DeleteVault_Handler,
 		},
 		{
+			MethodName: "SetMaxAge",
+			Handler:    _VaultService_SetMaxAge_Handler,
+		},
+		{
 			MethodName: "ListVaults",
 			Handler:    _VaultService_ListVaults_Handler,
 		},
@@ -871,8 +911,8 @@ type SecretServiceClient interface {
 	// 1. It requires the "destroy" permission. It fails with CONFLICT while the secret is used by a
 	// rotation, a lease role or a registered process (consumer).
 	Purge(ctx context.Context, in *PurgeRequest, opts ...grpc.CallOption) (*PurgeResponse, error)
-	// PutMetadata changes the custom metadata of a secret, even if the secret has no versions yet. It
-	// requires the "put" permission.
+	// PutMetadata changes the custom metadata, owner or description of a secret, even if the secret
+	// has no versions yet, or the expiry dates of its fields. It requires the "put" permission.
 	PutMetadata(ctx context.Context, in *PutMetadataRequest, opts ...grpc.CallOption) (*PutMetadataResponse, error)
 }
 
@@ -1065,8 +1105,8 @@ type SecretServiceServer interface {
 	// 1. It requires the "destroy" permission. It fails with CONFLICT while the secret is used by a
 	// rotation, a lease role or a registered process (consumer).
 	Purge(context.Context, *PurgeRequest) (*PurgeResponse, error)
-	// PutMetadata changes the custom metadata of a secret, even if the secret has no versions yet. It
-	// requires the "put" permission.
+	// PutMetadata changes the custom metadata, owner or description of a secret, even if the secret
+	// has no versions yet, or the expiry dates of its fields. It requires the "put" permission.
 	PutMetadata(context.Context, *PutMetadataRequest) (*PutMetadataResponse, error)
 	mustEmbedUnimplementedSecretServiceServer()
 }

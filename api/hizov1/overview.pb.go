@@ -66,13 +66,13 @@ type GetOverviewResponse struct {
 	Items   []*GetOverviewResponse_Item `protobuf:"bytes,1,rep,name=items,proto3" json:"items,omitempty"`      // at most 20 of each kind
 	Omitted uint32                      `protobuf:"varint,2,opt,name=omitted,proto3" json:"omitted,omitempty"` // lower bound on the number of items omitted
 	// Topics that were checked completely. One of: cluster, node, rotation, lease, pipeline, vault,
-	// key, backup, sink, checkpoint, issuer, access, denials.
+	// key, backup, sink, checkpoint, issuer, access, denials, secret.
 	Checked []string `protobuf:"bytes,3,rep,name=checked,proto3" json:"checked,omitempty"`
 	// Topics that could not be checked completely at this moment. One of: cluster, node, rotation,
-	// lease, pipeline, vault, key, backup, sink, checkpoint, issuer, access, denials.
+	// lease, pipeline, vault, key, backup, sink, checkpoint, issuer, access, denials, secret.
 	Unavailable []string `protobuf:"bytes,4,rep,name=unavailable,proto3" json:"unavailable,omitempty"`
 	// Topics that the caller is not allowed to see completely. One of: cluster, node, rotation,
-	// lease, pipeline, vault, key, backup, sink, checkpoint, issuer, access, denials.
+	// lease, pipeline, vault, key, backup, sink, checkpoint, issuer, access, denials, secret.
 	Hidden        []string `protobuf:"bytes,6,rep,name=hidden,proto3" json:"hidden,omitempty"`
 	TimeUnix      int64    `protobuf:"varint,5,opt,name=time_unix,json=timeUnix,proto3" json:"time_unix,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -287,7 +287,8 @@ type GetOverviewResponse_Item struct {
 	// lease.irrevocable, pipeline.variable-expiring, pipeline.not-ready, vault.quota-reached,
 	// key.shares-unconfirmed, key.rotation-stuck, backup.not-configured, backup.failing,
 	// backup.overdue, sink.failing, sink.lagging, sink.change-pending, checkpoint.stalled,
-	// issuer.unreachable, access.one-engineer, access.break-glass, denials.burst.
+	// issuer.unreachable, access.one-engineer, access.break-glass, denials.burst,
+	// secret.expired, secret.old, secret.expiring, secret.unused.
 	Kind string `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
 	// The affected node or object. It is empty if the condition concerns the whole cluster.
 	Name          string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`

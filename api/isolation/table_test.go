@@ -46,6 +46,7 @@ const (
 var vaultRows = []row{
 	{method: "VaultService/ListVaults", auditor: true},
 	{method: "VaultService/ListVaults", request: `after:"$v"`, auditor: true},
+	{method: "VaultService/SetMaxAge", request: `name:"$v" max_age_seconds:86400`},
 	{method: "VaultService/AddShare", request: `resource:"hizo://$v/db" with:"team-c"`},
 	{method: "VaultService/AddShare", request: `resource:"hizo-lease://$v/db" with:"team-c"`},
 	{method: "VaultService/AddShare", request: `resource:"hizo-connect://$v/db" with:"team-c"`},
@@ -57,6 +58,7 @@ var vaultRows = []row{
 	{method: "SecretService/Put", request: `vault:"$v" path:"db" ` + login, by: writer},
 	{method: "SecretService/Update", request: `vault:"$v" path:"tmp" text{key:"pin" value:"$Value"}`},
 	{method: "SecretService/PutMetadata", request: `vault:"$v" path:"tmp" custom{key:"k" value:"v"} must_exist:true`},
+	{method: "SecretService/PutMetadata", request: `vault:"$v" path:"tmp" owner:"$v" expires_unix{key:"pin" value:1}`},
 	{method: "SecretService/Fields", request: `refs{vault:"$v" path:"db"} refs{vault:"$v" path:"tmp"}`, auditor: true},
 	{method: "SecretService/Fields", request: `refs{vault:"$v" path:"db"} refs{vault:"$v" path:"tmp"} compare:true`},
 	{method: "SecretService/Reveal", request: `vault:"$v" path:"db" with_metadata:true`},

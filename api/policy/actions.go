@@ -39,6 +39,7 @@ const (
 	VaultDelete   Action = "vault.delete"   // resource: the Vault
 	VaultList     Action = "vault.list"     // resource: AnyVault
 	VaultDelegate Action = "vault.delegate" // resource: the Vault
+	VaultMaxAge   Action = "vault.max-age"  // resource: the Vault
 	ShareAdd      Action = "share.add"      // resource: the Vault that gives access
 	ShareRemove   Action = "share.remove"
 	ShareList     Action = "share.list"
@@ -208,7 +209,7 @@ func Actions() []Action { return slices.Concat(vaultActions, clusterActions) }
 // the caller's roles in the resource's vault. If the resource is a user, only cluster-wide roles
 // apply, because a user belongs to no vault.
 var vaultActions = append(secretActions(),
-	VaultList, ShareAdd, ShareRemove, ShareList, RoleGrant, RoleRevoke, RoleList,
+	VaultList, VaultMaxAge, ShareAdd, ShareRemove, ShareList, RoleGrant, RoleRevoke, RoleList,
 	WorkloadCreate, WorkloadList, WorkloadSecretID, CertificateIssue, TokenRevoke, UserDisable,
 	IssuerList, IssuerGet, BindingPut, BindingList, BindingGet, BindingDelete, BindingTest,
 	PipelineCreate, PipelineList, PipelineShow, PipelineGrant, PipelineSet, PipelineDelete, PipelineKey,

@@ -46,7 +46,8 @@ func resourceOf(a Action) Resource {
 		return LeaseRole("ml", "db")
 	case Connect, UpstreamPut, UpstreamCheck, UpstreamDelete:
 		return Upstream("ml", "db")
-	case List, VaultCreate, VaultDelete, ConsumerList, VaultRotateKey, VaultDelegate, ShareAdd, ShareRemove, ShareList:
+	case List, VaultCreate, VaultDelete, ConsumerList, VaultRotateKey, VaultDelegate, VaultMaxAge,
+		ShareAdd, ShareRemove, ShareList:
 		return Vault("ml")
 	case VaultList:
 		return AnyVault()

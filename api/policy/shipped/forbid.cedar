@@ -60,7 +60,7 @@ forbid (
     Hizo::Action::"workload.secret-id", Hizo::Action::"certificate.issue", Hizo::Action::"link.create",
     Hizo::Action::"policy.put", Hizo::Action::"policy.delete", Hizo::Action::"cluster.approve",
     Hizo::Action::"cluster.lift", Hizo::Action::"vault.delegate", Hizo::Action::"share.add",
-    Hizo::Action::"share.remove", Hizo::Action::"vault.delete"
+    Hizo::Action::"share.remove", Hizo::Action::"vault.delete", Hizo::Action::"vault.max-age"
   ],
   resource
 )

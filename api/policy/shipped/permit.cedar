@@ -11,7 +11,7 @@ permit (
     Hizo::Action::"delete", Hizo::Action::"undelete", Hizo::Action::"destroy", Hizo::Action::"watch",
     Hizo::Action::"consumer.list", Hizo::Action::"vault.create", Hizo::Action::"vault.list",
     Hizo::Action::"vault.delegate", Hizo::Action::"share.add", Hizo::Action::"share.remove",
-    Hizo::Action::"share.list", Hizo::Action::"vault.delete"
+    Hizo::Action::"share.list", Hizo::Action::"vault.delete", Hizo::Action::"vault.max-age"
   ],
   resource
 );

@@ -312,7 +312,7 @@ func parseResource(action policy.Action, text string) (policy.Resource, error) {
 	}
 	switch action {
 	case policy.List, policy.VaultCreate, policy.VaultDelete, policy.VaultRotateKey, policy.VaultDelegate,
-		policy.ShareAdd, policy.ShareRemove, policy.ShareList:
+		policy.VaultMaxAge, policy.ShareAdd, policy.ShareRemove, policy.ShareList:
 		_, err := name.Vault(text)
 		return policy.Vault(text), err
 	case policy.Reveal, policy.Inject, policy.Put, policy.Versions, policy.Delete, policy.Undelete, policy.Destroy:
