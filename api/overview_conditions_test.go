@@ -60,7 +60,7 @@ func TestEveryAlertHasAConditionOrAnExemption(t *testing.T) {
 		"HizoMemberUnapproved": hizov1.NodeUnapproved, "HizoMemberQuarantined": hizov1.NodeQuarantined,
 		"HizoCertificateNotRenewed": hizov1.NodeCertificateExpiring, "HizoCAExpires": hizov1.ClusterCAExpiring,
 		"HizoSnapshotsMissing": hizov1.NodeSnapshotOverdue, "HizoSealsDown": hizov1.NodeSealFailing,
-		"HizoIssuerUnreachable": hizov1.IssuerUnreachable,
+		"HizoIssuerUnreachable": hizov1.IssuerUnreachable, "HizoSecretsDue": hizov1.SecretExpired,
 	}
 	const trend = "it is a rate or a trend, and nodes keep no history of their metrics"
 	exempt := map[string]string{
@@ -90,9 +90,9 @@ func TestEveryConditionIsDocumentedAndVisible(t *testing.T) {
 		t.Errorf("the conditions are %q, and docs/operate/monitoring.md lists %q", kinds, documented)
 	}
 	for role, topics := range map[string]string{
-		"SecurityEngineer": "cluster node rotation lease pipeline vault key backup sink checkpoint issuer access",
+		"SecurityEngineer": "cluster node rotation lease pipeline vault key backup sink checkpoint issuer access secret",
 		"Operator":         "cluster node lease key backup sink checkpoint",
-		"Auditor":          "cluster node rotation lease pipeline vault key backup sink checkpoint issuer access denials",
+		"Auditor":          "cluster node rotation lease pipeline vault key backup sink checkpoint issuer access denials secret",
 		"PipelineOwner":    "pipeline",
 	} {
 		got, err := c.User(strings.ToLower(role), role).Overview().GetOverview(t.Context(), &hizov1.GetOverviewRequest{})

@@ -62,6 +62,7 @@ func (s *Store) Verify() error {
 		return err
 	}
 	v.checkSecrets()
+	v.checkAges()
 	v.checkRotations()
 	v.checkKeys()
 	v.checkDeals()

@@ -117,6 +117,7 @@ func goldens() (names []string, forms map[string][]byte, back map[string]func(
 		ObjMembership,
 		objOrigin(ObjUser("x")), ObjAccess, prefixAuthors + "x", "consumercall/x",
 		ObjDelegation("v"), "share/x", prefixRequester + "x",
+		"metadata/", "dates/", "age/", "maxage/",
 	} {
 		o := newLike(kindOf(name).object)
 		n := 7

@@ -57,6 +57,7 @@ var kinds = []Kind{
 	{Number: 23, Body: &Share{}},
 	{Number: 24, Body: &ShareRemove{}},
 	{Number: 25, Body: &VaultDelete{}},
+	{Number: 26, Body: &MaxAge{}},
 
 	{Number: 30, Body: &UserPut{}},
 	{Number: 31, Body: &PrincipalDisable{}},

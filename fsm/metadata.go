@@ -13,12 +13,19 @@ const (
 	MaxMetadataValue = 512 // maximum length in bytes
 )
 
-// Metadata holds the custom key-value pairs of a secret path. It is not encrypted and grants no
+// Maximum lengths in bytes of a secret's owner and description.
+const (
+	MaxOwner       = 128
+	MaxDescription = 512
+)
+
+// Metadata holds the labels of a secret path. It is not encrypted and grants no
 // permission. It is stored apart from the Secret object, so that it can exist before the secret's
 // first version and is not rewritten with each new version.
 type Metadata struct {
-	Custom           []MetadataPair // sorted by key
-	Created, Updated int64
+	Custom             []MetadataPair // sorted by key
+	Created, Updated   int64
+	Owner, Description string
 }
 
 // MetadataPair is one entry of Metadata.
@@ -28,9 +35,12 @@ type MetadataPair struct{ Key, Value string }
 // result is CodeLimit if the updated metadata would exceed a limit.
 type MetadataPut struct {
 	Vault, Path string
-	Replace     bool // delete all existing entries first
+	Replace     bool // delete all existing custom entries first
 	Set         []MetadataPair
 	Unset       []string
+
+	Owner, Description *string    // nil keeps the text
+	Dates              DateChange // new expiry dates of the current version; zero if none changes
 }
 
 func objMetadata(vault, path string) string { return "metadata/" + vault + "/" + path }
@@ -50,7 +60,7 @@ func (b *MetadataPut) apply(t *tx) outcome {
 	name := objMetadata(b.Vault, b.Path)
 	next, custom := Metadata{Created: t.time, Updated: t.time}, map[string]string{}
 	if have := find[Metadata](t, name); have != nil {
-		next.Created = have.Created
+		next.Created, next.Owner, next.Description = have.Created, have.Owner, have.Description
 		if !b.Replace {
 			for _, p := range have.Custom {
 				custom[p.Key] = p.Value
@@ -66,12 +76,21 @@ func (b *MetadataPut) apply(t *tx) outcome {
 		}
 		custom[strings.Clone(p.Key)] = strings.Clone(p.Value)
 	}
-	if len(custom) > MaxMetadataKeys {
+	if b.Owner != nil {
+		next.Owner = strings.Clone(*b.Owner)
+	}
+	if b.Description != nil {
+		next.Description = strings.Clone(*b.Description)
+	}
+	if len(custom) > MaxMetadataKeys || len(next.Owner) > MaxOwner || len(next.Description) > MaxDescription {
 		return reject(CodeLimit)
 	}
 	for _, key := range slices.Sorted(maps.Keys(custom)) {
 		next.Custom = append(next.Custom, MetadataPair{key, custom[key]})
 	}
 	t.put(name, &next)
+	if b.Dates.From != 0 {
+		return t.changeExpiry(b.Vault, b.Path, b.Dates)
+	}
 	return done()
 }

@@ -106,6 +106,9 @@ var stored = map[string]storedKind{
 	"metadata":    {object: &Metadata{}, grant: noGrant, cold: true},                // VAULT / PATH
 	"version":     {object: &storedVersion{}, grant: noGrant, cold: true},           // VAULT / PATH NUL VERSION
 	"data":        {object: &EncryptedValue{}, grant: noGrant, cold: true},          // VAULT / PATH NUL VERSION
+	"dates":       {object: &storedDates{}, grant: noGrant, cold: true},             // VAULT / PATH NUL VERSION
+	"age":         {object: &SecretAge{}, grant: noGrant, cold: true},               // VAULT / PATH
+	"maxage":      {object: &MaxAge{}, grant: noGrant},                              // VAULT
 
 	"rotation":       {object: &Rotation{}, grant: grantOfEditors, readable: true}, // VAULT / PATH
 	"rotations":      {object: &changeMark{}, grant: noGrant, readable: true},

@@ -343,7 +343,11 @@ func (b *Injection) inject(t *tx, audits int) outcome {
 			codes[len(b.Refs)+i] = CodeDenied
 		}
 	}
-	return t.release(b.Refs, codes, t.resolve)
+	out := t.release(b.Refs, codes, t.resolve)
+	if out.Code == CodeOK {
+		t.markUsed(b.Refs...)
+	}
+	return out
 }
 
 // PipelineUser lets a user or group run a pipeline with their own login. Apply deletes this permission

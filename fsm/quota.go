@@ -108,11 +108,15 @@ var charges = map[string]func(name string, o object) charge{
 		return c
 	},
 	"metadata": func(name string, o object) charge {
-		size := 0
-		for _, p := range o.(*Metadata).Custom {
+		m := o.(*Metadata)
+		size := len(m.Owner) + len(m.Description)
+		for _, p := range m.Custom {
 			size += len(p.Key) + len(p.Value)
 		}
 		return charge{firstSegment(name), LimitSecretBytes, int64(max(size, minSecretBytes))}
+	},
+	"dates": func(name string, o object) charge {
+		return charge{firstSegment(name), LimitSecretBytes, int64(fieldDatesBytes * len(o.(*storedDates).Fields))}
 	},
 	"secretid": func(_ string, o object) charge {
 		id := o.(*SecretID)

@@ -29,10 +29,10 @@ func TestEveryStoredKindIsBounded(t *testing.T) {
 			deletedvault keyrotation operators sink sinks sinkcursor sinkchange archived retention`,
 		"it belongs to a user, who is in no vault": "link passkeys",
 		"one object in the cluster":                "claimbindings rotations events",
-		"one for each vault":                       "vaultgrants usage secretuses",
+		"one for each vault":                       "vaultgrants usage secretuses maxage",
 		"a fixed number for each counted object": `generation origin authors rolevault sharedwith mayrun runner
 			idaudiences pipelinemark secret data exposure recipients leaserole leasemark leasedue leasequeue leasedead
-			leaseof consumers using expiry`,
+			leaseof consumers using expiry age`,
 		"MaxUpstreams per vault":                                       "upstream",
 		"MaxRotationRecords per rotation":                              "rotated",
 		"MaxVariableRevocations per pipeline, as revoking never fails": "sealrevocation",
@@ -67,9 +67,9 @@ func TestEveryStoredKindIsHandledByVaultDelete(t *testing.T) {
 	fates := map[string]string{
 		"it keeps the vault from being deleted": strings.Join(ContentKinds, " "),
 		"it is deleted with, or before, one of ContentKinds": `version data recipients exposure using rotated runner
-			pipelinemark pipelineuser mayrun sealrevocation idaudiences leaseterms origin authors`,
+			pipelinemark pipelineuser mayrun sealrevocation idaudiences leaseterms origin authors age dates`,
 		"VaultDelete deletes it": `vault key keygen keyrotation delegation vaultgrants secretuses metadata vaultroles
-			rolevault roles holder share sharedwith`,
+			rolevault roles holder share sharedwith maxage`,
 		"it is revoked, and expires": `token secretid certificate lease leasemark leasedue leasequeue leasedead leaseof
 			consumer consumercall consumers requester usage expiry`,
 		"it stays, and is harmless because the name is never reused": "deletedvault generation event request policy",

@@ -22,7 +22,7 @@ func TestWhoMayUseTheReserve(t *testing.T) {
 		RotationReset ConsumerPut ConsumerAck ConsumerLeave LeaseRolePut LeaseCreate LeaseActivate
 		LeaseRenew KeySchedule KeyRotationBegin KeyRewrap KeyRetire KeyHoldersPropose KeyHoldersConfirm
 		KeyHoldersCommit KeyHoldersAbort MembershipSet LevelRaise Backup BackupVerified SSOProvider Upstream
-		IDProvider IDAudiences RotationTested`)
+		IDProvider IDAudiences RotationTested MaxAge`)
 	byKeyHolders := []string{"AccessApprove", "LinkApprove"}
 	s, err := fsm.Open(fsm.Options{Dir: "state", FS: vfs.NewMem()})
 	if err != nil {

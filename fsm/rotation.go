@@ -244,6 +244,7 @@ type RotationBegin struct {
 	Old         uint32 // the current secret version, from which the new value was derived
 	NextRun     int64
 	Data        EncryptedValue
+	Dates       DateChange
 }
 
 // RotationStep records that a step of a rotation attempt has completed. From and To are the
@@ -506,11 +507,11 @@ func (b *RotationBegin) apply(t *tx) outcome {
 	if head.Full() {
 		return reject(CodeLimit)
 	}
-	if out := t.appendVersion(&head, b.Version, &b.Data); out.Code != CodeOK {
+	if out := t.appendVersion(&head, b.Version, &b.Data, b.Dates); out.Code != CodeOK {
 		return out
 	}
 	head.Pending, head.Rotating, head.Changed = b.Version, true, t.index
-	t.put(name, &head)
+	t.putSecret(&head)
 	r.Number++
 	r.Attempt = RotationAttempt{
 		ID: b.ID, State: RotationStaged, Version: b.Version, Old: b.Old, Started: t.time, Since: t.time,
@@ -583,11 +584,10 @@ func (b *RotationStep) apply(t *tx) outcome {
 
 // promote makes the pending version current. All later reads return that version.
 func (t *tx) promote(r *Rotation) {
-	name := ObjSecret(r.Vault, r.Path)
-	head := *find[Secret](t, name)
+	head := *find[Secret](t, ObjSecret(r.Vault, r.Path))
 	head.Previous, head.Current, head.Pending = head.Current, head.Pending, 0
 	head.Changed = t.index
-	t.put(name, &head)
+	t.putSecret(&head)
 	r.Attempt.Promoted, r.DryRunFailure, r.DryRunAt = t.time, "", 0
 	t.promoteRecipients(r)
 	t.emit(Event{Kind: EventPromoted, Vault: r.Vault, Path: r.Path, Version: head.Current})
@@ -677,8 +677,7 @@ func (t *tx) retire(r *Rotation) (detail string) {
 // its value.
 func (t *tx) endAttempt(r *Rotation, state RotationState, detail string) {
 	a := r.Attempt
-	name := ObjSecret(r.Vault, r.Path)
-	head := *find[Secret](t, name)
+	head := *find[Secret](t, ObjSecret(r.Vault, r.Path))
 	if head.Pending != 0 && state == RotationAbandoned {
 		object := objVersion(r.Vault, r.Path, head.Pending)
 		v := *find[storedVersion](t, object)
@@ -687,7 +686,7 @@ func (t *tx) endAttempt(r *Rotation, state RotationState, detail string) {
 		t.dropData(r.Vault, r.Path, head.Pending)
 	}
 	head.Pending, head.Rotating, head.Changed = 0, false, t.index
-	t.put(name, &head)
+	t.putSecret(&head)
 	t.appendRotationRecord(r, RotationRecord{
 		Number: r.Number, ID: a.ID, Version: a.Version, Old: a.Old, Started: a.Started, Promoted: a.Promoted,
 		Ended: t.time,
@@ -757,6 +756,11 @@ func (b *RotationUse) apply(t *tx) outcome {
 	r := find[Rotation](t, name)
 	if r == nil || r.Attempt.ID != b.ID {
 		return superseded(name)
+	}
+	for _, ref := range b.Refs {
+		if ref.Path != b.Path { // the admin secret; being rotated is not a use
+			t.markUsed(ref)
+		}
 	}
 	return t.release(b.Refs, make([]Code, n), func(ref Ref) (VersionData, Code) {
 		if r.inProgress() && ref == (Ref{b.Vault, b.Path, r.Attempt.Version}) {

@@ -112,6 +112,7 @@ type SecretPut struct {
 	Version     uint32
 	CAS         int64
 	Data        EncryptedValue
+	Dates       DateChange
 }
 
 // SecretPutOnce is a check-and-set SecretPut for clients that use a new request ID for each retry.
@@ -220,7 +221,11 @@ func (b *ReadVersions) apply(t *tx) outcome {
 	if n == 0 || n > MaxRefs || len(t.cmd.Audits) != n {
 		return reject(CodeInvalid)
 	}
-	return t.release(b.Refs, make([]Code, n), t.resolve)
+	out := t.release(b.Refs, make([]Code, n), t.resolve)
+	if out.Code == CodeOK && isUse(t.cmd.Audits[0].Action) {
+		t.markUsed(b.Refs...)
+	}
+	return out
 }
 
 // The release method reads the referenced secret versions for the caller, all or nothing. It stores
@@ -321,11 +326,11 @@ func (b *SecretPut) apply(t *tx) outcome {
 		return superseded(name)
 	}
 	head.Previous, head.Current = head.Current, b.Version
-	if out := t.appendVersion(&head, b.Version, &b.Data); out.Code != CodeOK {
+	if out := t.appendVersion(&head, b.Version, &b.Data, b.Dates); out.Code != CodeOK {
 		return out
 	}
 	head.Changed = t.index
-	t.put(name, &head)
+	t.putSecret(&head)
 	t.emit(Event{Kind: EventPut, Vault: b.Vault, Path: b.Path, Version: b.Version})
 	return out
 }
@@ -353,7 +358,7 @@ func (b *SecretPutOnce) apply(t *tx) outcome {
 
 // appendVersion stores a new version of a secret, and deletes the oldest version if there are too
 // many. The caller must check that `number` equals head.Next, and must store `head` afterward.
-func (t *tx) appendVersion(head *Secret, number uint32, data *EncryptedValue) outcome {
+func (t *tx) appendVersion(head *Secret, number uint32, data *EncryptedValue, dates DateChange) outcome {
 	purpose := vaultPurpose(head.Vault)
 	keyName := objKeyGen(purpose, data.Generation)
 	key := find[WrappedKey](t, keyName)
@@ -372,23 +377,27 @@ func (t *tx) appendVersion(head *Secret, number uint32, data *EncryptedValue) ou
 	used.Live++
 	t.put(keyName, &used)
 	head.Next++
+	t.put(objVersion(head.Vault, head.Path, number), &storedVersion{
+		Number: number, Created: t.time, By: strings.Clone(t.cmd.Principal), Size: uint32(len(data.Ciphertext)),
+	})
+	t.put(objData(head.Vault, head.Path, number), data)
+	t.putDates(Ref{head.Vault, head.Path, number}, dates) // first, because their source may be the oldest version
 	if head.Next-head.Oldest > MaxVersions {
 		t.del(objVersion(head.Vault, head.Path, head.Oldest))
 		t.dropData(head.Vault, head.Path, head.Oldest)
 		head.Oldest++
 	}
-	t.put(objVersion(head.Vault, head.Path, number), &storedVersion{
-		Number: number, Created: t.time, By: strings.Clone(t.cmd.Principal), Size: uint32(len(data.Ciphertext)),
-	})
-	t.put(objData(head.Vault, head.Path, number), data)
 	return done()
 }
 
-// dropData removes the ciphertext and the data key of a version.
+// dropData removes the ciphertext, the data key and the field dates of a version.
 func (t *tx) dropData(vault, path string, number uint32) {
 	name := objData(vault, path, number)
 	if data := find[EncryptedValue](t, name); data != nil {
 		t.updateKeyCounts(vaultPurpose(vault), data.Generation, func(k *WrappedKey) { k.Live -= min(k.Live, 1) })
+		t.del(name)
+	}
+	if name := objDates(vault, path, number); t.load(name, false) != nil {
 		t.del(name)
 	}
 }
@@ -431,6 +440,7 @@ func (b *SecretPurge) apply(t *tx) outcome {
 		t.dropData(b.Vault, b.Path, number)
 		t.emit(Event{Kind: EventDestroyed, Vault: b.Vault, Path: b.Path, Version: number})
 	}
+	t.del(objAge(b.Vault, b.Path))
 	t.del(objRecipients(b.Vault, b.Path))
 	t.del(objExposure(b.Vault, b.Path))
 	t.del(metadata)
@@ -507,7 +517,7 @@ func (t *tx) changeVersions(b SecretDelete, event EventKind) outcome {
 	}
 	head := *have
 	head.Changed = t.index
-	t.put(name, &head)
+	t.putSecret(&head)
 	if len(numbers) == 1 {
 		return wroteVersion(numbers[0])
 	}

@@ -263,7 +263,10 @@ func (s *Store) fatal(err error) {
 
 // lookup returns an object from the committed state, or nil if it is absent. The caller must hold
 // s.mu or s.applying.
-func (s *Store) lookup(name string) object {
+func (s *Store) lookup(name string) object { return s.load(name, true) }
+
+// load is like lookup, but adds the object to the cache only if `keep` is true.
+func (s *Store) load(name string, keep bool) object {
 	if o, known := s.cache.Get(name); known {
 		return o
 	}
@@ -272,7 +275,9 @@ func (s *Store) lookup(name string) object {
 	}
 	data, closer, err := db.Pebble(s.db).Get([]byte(name))
 	if errors.Is(err, pebble.ErrNotFound) {
-		s.cacheObject(name, nil, 0)
+		if keep {
+			s.cacheObject(name, nil, 0)
+		}
 		return nil
 	}
 	if err != nil {
@@ -283,7 +288,9 @@ func (s *Store) lookup(name string) object {
 	if err := errors.Join(err, closer.Close()); err != nil {
 		s.fatal(fmt.Errorf("read state: object %q: %w", name, err))
 	}
-	s.cacheObject(name, o, size)
+	if keep {
+		s.cacheObject(name, o, size)
+	}
 	return o
 }
 

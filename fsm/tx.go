@@ -60,14 +60,25 @@ func newTx(s *Store, index, term uint64) *tx {
 	}
 }
 
-func (t *tx) lookup(name string) object {
+func (t *tx) lookup(name string) object { return t.load(name, true) }
+
+// load is like lookup, but adds the object to the cache only if `keep` is true.
+func (t *tx) load(name string, keep bool) object {
 	for i := len(t.staged) - 1; i >= 0; i-- {
 		if t.staged[i].name == name {
 			return t.staged[i].object
 		}
 	}
-	return t.accepted(name)
+	if o, ok := t.overlay[name]; ok {
+		return o
+	}
+	return t.s.load(name, keep)
 }
+
+// once is a finder for objects that will not be needed again soon. It adds nothing to the cache.
+type once struct{ t *tx }
+
+func (o once) lookup(name string) object { return o.t.load(name, false) }
 
 // accepted looks up an object as it was before the current command. It is like lookup, but ignores
 // the command's staged changes.

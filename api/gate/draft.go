@@ -2,6 +2,7 @@ package gate
 
 import (
 	"cmp"
+	"crypto/subtle"
 	"maps"
 	"slices"
 
@@ -105,6 +106,26 @@ func (a *Attempt) IsFieldName(ref fsm.Ref, field string) bool {
 	}
 	a.gate.fieldNames.put(name, name)
 	return true
+}
+
+// CompareFields returns which of the sorted `fields` of a new version keep their dates from the
+// version `from`: those that are not in `set` and, if `compare` is true, those that `set` gives the
+// same value. Set `compare` only if the caller may reveal the secret. If `from` cannot be decrypted,
+// all fields are new, so that a damaged version can be replaced.
+//
+// The call does not depend on the secret, so concurrent writes need not wait for each other.
+func (a *Attempt) CompareFields(from fsm.Ref, fields []string, set map[string][]byte, compare bool) fsm.DateChange {
+	head, _ := a.Store.Secret(from.Vault, from.Path)
+	version := cmp.Or(from.Version, head.Current)
+	var old map[string]secret.Bytes
+	if data, ok := a.Store.VersionData(from.Vault, from.Path, version); ok {
+		old, _ = envelope.OpenValue(a.Keys, a.binding(from.Vault, from.Path, version), envelope.Sealed(data.Data))
+		defer envelope.WipeValue(old)
+	}
+	return fsm.NewDateChange(version, envelope.FieldNames(old), fields, func(field string) bool {
+		value, written := set[field]
+		return !written || compare && subtle.ConstantTimeCompare(value, old[field].Reveal()) == 1
+	})
 }
 
 // Fields returns the sorted names of the fields.

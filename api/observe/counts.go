@@ -27,6 +27,34 @@ type countCache struct {
 	mu   sync.Mutex
 	at   time.Time
 	last stateCounts
+
+	due      map[string]int
+	dueUntil time.Time
+}
+
+// readDue counts the secrets by state. It keeps the result for 100 times as long as the scan took,
+// so that scrapes use at most 1% of a CPU for it, however many secrets there are.
+func (s *countCache) readDue(store *fsm.Store) map[string]int {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if start := time.Now(); !start.Before(s.dueUntil) {
+		s.due = countDue(store, store.Time())
+		s.dueUntil = start.Add(100 * time.Since(start))
+	}
+	return s.due
+}
+
+func countDue(store *fsm.Store, now int64) map[string]int {
+	states := map[string]int{string(fsm.DueExpired): 0, string(fsm.DueOld): 0, string(fsm.DueExpiring): 0, "unused": 0}
+	for vault := range store.VaultsAfter("") {
+		for path, age := range store.SecretAges(vault, "") {
+			if due := store.Due(vault, path, age.Fields, now); due != "" {
+				states[string(due)]++
+			}
+			states["unused"] += oneIf(store.IsUnused(vault, path, age, now))
+		}
+	}
+	return states
 }
 
 func (s *countCache) read(store *fsm.Store) stateCounts {

@@ -71,7 +71,15 @@ func (c collector) Collect(ch chan<- prometheus.Metric) {
 	g.set("hizo_lag_seconds",
 		"Age of the oldest state of the leader that this node has not applied; 0 if it is up to date. If the leader has not responded for over 5 s, at least that time.",
 		float64(r.LagMS)/1000)
-	g.collectStatus(node.Status())
+	status := node.Status()
+	g.collectStatus(status)
+	due := map[string]int{}
+	if status.IsLeader {
+		due = s.counts.readDue(node.Store())
+	}
+	g.setByLabel("hizo_secrets_due",
+		"Secrets by state: expired, old (beyond the vault's maximum age), soon (expires within 30 days), unused (for 90 days). Only the leader reports it.",
+		"state", due)
 	g.collectState(node.Store(), s.counts.read(node.Store()))
 	g.collectAudit(node.Store(), s.cfg.Clock())
 }

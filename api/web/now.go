@@ -55,6 +55,8 @@ func nowLineOf(item *hizov1.GetOverviewResponse_Item) nowLine {
 	switch topic := hizov1.Condition(item.Kind).Topic(); topic {
 	case "rotation":
 		return nowLine{item, item.Name, link("/secret", "name", item.Name) + "#rotation"}
+	case "secret":
+		return nowLine{item, item.Name, link("/secret", "name", item.Name)}
 	case "pipeline":
 		return nowLine{item, item.Name, link("/pipeline", "name", item.Name)}
 	case "denials":

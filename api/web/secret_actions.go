@@ -78,7 +78,7 @@ func outcomeOf(err error, format string, args ...any) (outcome, error) {
 
 func secretRotate(r *request, of name.Resource) (outcome, error) {
 	run, err := hizov1.NewRotationServiceClient(r.conn).Run(r.ctx,
-		&hizov1.RotationRequest{Vault: of.Vault, Path: of.Path})
+		&hizov1.RunRotationRequest{Vault: of.Vault, Path: of.Path})
 	return outcomeOf(err, "This is rotation %d. No other begins until it ends.", run.GetAttempt())
 }
 

@@ -3,6 +3,7 @@ package rotate
 import (
 	"context"
 	"crypto/rand"
+	"crypto/subtle"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -209,6 +210,10 @@ func (t *runner) stage(ctx context.Context, r *fsm.Rotation) error {
 		made, err := to.Stage(ctx, a)
 		if err == nil {
 			value, err = copyStagedValue(r.Target, made)
+			body.Dates = fsm.NewDateChange(head.Current, envelope.FieldNames(a.Old), envelope.FieldNames(value),
+				func(field string) bool {
+					return subtle.ConstantTimeCompare(a.Old[field].Reveal(), value[field].Reveal()) == 1
+				})
 		}
 		return err
 	})

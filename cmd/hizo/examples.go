@@ -83,6 +83,10 @@ var examples = []struct {
 	{"secret rollback", []string{"hizo secret rollback ml/app --version 1"}},
 	{"secret edit", []string{"hizo secret edit ml/app"}},
 	{"secret fields", []string{"hizo secret fields ml/app"}},
+	{"secret annotate", []string{
+		"hizo secret annotate ml/app HF_TOKEN --expires 2027-06-30",
+		"hizo secret annotate ml/app --owner nlp-team --description 'Keys of the nightly training job'",
+	}},
 	{"secret get", []string{"hizo secret get ml/db --field password --reason 'login fails'"}},
 	{"user passkey list", []string{"hizo user passkey list --user erin"}},
 	{"user passkey verify", []string{"hizo user passkey verify $SEQUENCE"}},
@@ -100,6 +104,7 @@ var examples = []struct {
 	{"vault share add", []string{"hizo vault share add ml/db --with vision"}},
 	{"vault share list", []string{"hizo vault share list"}},
 	{"vault share remove", []string{"hizo vault share remove ml/db --with vision"}},
+	{"vault set", []string{"hizo vault set ml --max-age 90d"}},
 	{"vault delete", []string{"hizo vault delete scratch"}},
 	{"vault rotate-key", []string{"hizo vault rotate-key ml"}},
 	{"auth cert issue", []string{"hizo auth cert issue workload/ml/train --cert ~/train.pem --key ~/train.key"}},

@@ -113,7 +113,7 @@ func TestFirstWeek(t *testing.T) {
 		{"run", run, "^" + values + "\n$"},
 		{"change one value", "printf one | hizo secret set ml/app APP_A=-" + run, "\none" + values + "\n$"},
 		{"add one", "printf new | hizo secret set ml/app APP_M=-" + run, "\none" + values + ",new\n$"},
-		{"list names", "hizo secret fields ml/app", `^FIELD\n(APP_[A-M]\n){13}$`},
+		{"list names", "hizo secret fields ml/app", `^FIELD .*\n(APP_[A-M] .*\n){13}$`},
 		{
 			"compare environments", "! hizo secret diff ml/app ml/app-prod --check",
 			`\nAPP_A +differs .*\n(APP_. +same .*\n){11}APP_M +missing +value A +-\n$`,

@@ -30,3 +30,15 @@ func TakeJSONMarks(value map[string]secret.Bytes) (fields []string) {
 	slices.Sort(fields)
 	return fields
 }
+
+// FieldNames returns the sorted names of a value's fields, without its JSONMark entries.
+func FieldNames(value map[string]secret.Bytes) []string {
+	names := make([]string, 0, len(value))
+	for entry := range value {
+		if !strings.HasPrefix(entry, jsonMark) {
+			names = append(names, entry)
+		}
+	}
+	slices.Sort(names)
+	return names
+}

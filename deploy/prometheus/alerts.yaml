@@ -164,6 +164,14 @@ groups:
         annotations:
           summary: '{{ $value }} rotations are overdue or keep failing'
           description: 'hizo rotation list shows which, hizo rotation status why.'
+      - alert: HizoSecretsDue
+        # The range bridges a change of leader. Unused secrets are no reason for an alert.
+        expr: 'max by (job, state) (max_over_time(hizo_secrets_due{state!="unused"}[5m])) > 0'
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $value }} secrets are due for renewal ({{ $labels.state }})'
+          description: 'hizo status shows which, and their owners.'
       - alert: HizoKeyRotationStuck
         expr: 'max by (job) (hizo_key_rotations_due) > 0'
         for: 6h

@@ -154,3 +154,17 @@ tests:
             exp_annotations:
               summary: The HSMs of at least half of the nodes are unreachable
               description: 'Clients are served, but a restart or a broken connection can now stop the cluster: docs/operate/outages.md.'
+  - name: secrets are due while the leader changes
+    interval: 1m
+    input_series:
+      - {series: 'hizo_secrets_due{job="hizo",instance="n1",state="expired"}', values: '2x9 stale'}
+      - {series: 'hizo_secrets_due{job="hizo",instance="n2",state="expired"}', values: '_x12 2x10'}
+      - {series: 'hizo_secrets_due{job="hizo",instance="n1",state="unused"}', values: '7x22'}
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: HizoSecretsDue
+        exp_alerts:
+          - exp_labels: {severity: warning, job: hizo, state: expired}
+            exp_annotations:
+              summary: 2 secrets are due for renewal (expired)
+              description: hizo status shows which, and their owners.

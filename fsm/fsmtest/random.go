@@ -155,7 +155,8 @@ func (r *Random) shortLivedVault(who, other string) fsm.Command {
 	share := fsm.ShareName{Vault: other, With: name, Kind: fsm.ShareVault}
 	return r.Command(who, "team", name, []fsm.Body{
 		&fsm.Share{ShareName: share, By: who}, &fsm.VaultDelete{Vault: name},
-	}[r.rng.IntN(2)])
+		&fsm.MaxAge{Vault: name, Millis: int64(r.Index % 3)},
+	}[r.rng.IntN(3)])
 }
 
 func (r *Random) role() string {
@@ -256,7 +257,7 @@ func (r *Random) make() fsm.Command {
 		body := fsm.SecretPut{
 			Vault: vault, Path: path, Version: max(head.Next, 1), CAS: -1, Data: Sealed(vault, path, head.Next),
 		}
-		body.Data.Generation = v.Generation
+		body.Data.Generation, body.Dates = v.Generation, r.dates(vault, path)
 		if r.rng.IntN(4) == 0 {
 			body.CAS = int64(head.Current) - int64(r.rng.IntN(2))
 		}
@@ -272,6 +273,7 @@ func (r *Random) make() fsm.Command {
 			return r.Command(who, "put", vault+"/"+path, &fsm.MetadataPut{
 				Vault: vault, Path: path, Replace: r.Index%3 == 0,
 				Set: []fsm.MetadataPair{{Key: r.name("k", 4), Value: who}}, Unset: []string{"k1"},
+				Owner: &who, Dates: r.dates(vault, path),
 			})
 		}
 		b := fsm.SecretDelete{Vault: vault, Path: path, Versions: r.versions(vault, path)}
@@ -552,4 +554,14 @@ func (r *Random) deal() fsm.Command {
 		body.Keys = append(body.Keys, k)
 	}
 	return r.Command("user/u0", "rotate", "root", &body)
+}
+
+// dates returns a change that keeps, sets or removes dates of a secret's current version.
+func (r *Random) dates(vault, path string) fsm.DateChange {
+	head, _ := r.store.Secret(vault, path)
+	c := fsm.DateChange{From: head.Current}
+	for i := range r.Index % 3 {
+		c.Fields = append(c.Fields, fsm.FieldChange{Source: uint32(i), Expires: int64(r.Index%5) - 1})
+	}
+	return c
 }

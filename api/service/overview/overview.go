@@ -43,6 +43,7 @@ var topics = []topic{
 	{"issuer", []policy.Action{policy.IssuerList}, (*survey).checkIssuers},
 	{"access", []policy.Action{policy.RoleList, policy.AuditRead}, (*survey).checkAccess},
 	{"denials", []policy.Action{policy.AuditRead}, (*survey).checkDenials},
+	{"secret", nil, (*survey).checkSecrets},
 }
 
 // Errors that topic.check can return, but that do not indicate a failure of this node.
@@ -55,9 +56,10 @@ var (
 type survey struct {
 	*callerView
 	Config
-	ctx    context.Context
-	status cluster.Status
-	items  []*attention.Item
+	ctx     context.Context
+	status  cluster.Status
+	items   []*attention.Item
+	omitted int // items that a check has counted, but not added
 
 	denials     *denials
 	leaseVaults gate.Vaults // the vaults whose lease roles checkLeases has examined
@@ -68,7 +70,7 @@ type survey struct {
 
 func (s *survey) add(items ...*attention.Item) { s.items = append(s.items, items...) }
 
-// GetOverview lists the items that need attention. It reads only the secrets that pipelines and
+// GetOverview lists the items that need attention. It decrypts only the secrets that pipelines and
 // rotations use, and waits for no other node. It waits at most a second for identity providers.
 func (s *Service) GetOverview(ctx context.Context, _ *hizov1.GetOverviewRequest) (*hizov1.GetOverviewResponse, error) {
 	return readVisible(ctx, s.gate, &gate.Call{
@@ -94,7 +96,7 @@ func (s *Service) GetOverview(ctx context.Context, _ *hizov1.GetOverviewRequest)
 			}
 		}
 		out.Items = selectItems(found.items)
-		out.Omitted = uint32(len(found.items) - len(out.Items))
+		out.Omitted = uint32(found.omitted + len(found.items) - len(out.Items))
 		return out
 	})
 }

@@ -248,6 +248,7 @@ func (c *pipelineCheck) checkConnect(variable, text string) error {
 		out.Verdict, out.UntilUnix = verdictRotating, grant.RetiresUnix(c.Store, &rotation)
 	}
 	if u.Stored.Secret != "" {
+		c.markDue(out, ref.Vault, u.Stored.Secret, c.Store.SecretAge(ref.Vault, u.Stored.Secret).Fields)
 		c.brokered = append(c.brokered, name.Reference{
 			Resource: name.Resource{Vault: ref.Vault, Path: u.Stored.Secret},
 		})
@@ -285,6 +286,7 @@ func (c *pipelineCheck) checkSecret(variable, text string) error {
 	for _, field := range stored.Fields() {
 		fields[field] = secret.New(nil)
 	}
+	dates := c.Store.FieldDates(stored.From, stored.Fields())
 	stored.Wipe()
 	refs := []grant.Reference{ref}
 	if ref.Field == name.AllFields {
@@ -311,9 +313,30 @@ func (c *pipelineCheck) checkSecret(variable, text string) error {
 		} else if rotates && rotation.Attempt.State != fsm.RotationIdle {
 			out.Verdict, out.UntilUnix = verdictRotating, grant.RetiresUnix(c.Store, &rotation)
 		}
+		c.markDue(out, ref.Vault, ref.Path, dates[ref.Field])
 		c.add(out, policy.Inject, on)
 	}
 	return nil
+}
+
+// markDue notes that a variable's value should be renewed. It does not change the verdict.
+func (c *pipelineCheck) markDue(v *checkedVariable, vault, path string, d fsm.FieldDates) {
+	date := func(ms int64) string { return time.UnixMilli(ms).UTC().Format(time.DateOnly) }
+	due, why := c.Store.Due(vault, path, d, c.Now), ""
+	switch due {
+	case fsm.DueExpired:
+		why = "the value expired on " + date(d.Expires)
+	case fsm.DueOld:
+		why = "the value has not changed since " + date(d.Changed) + ", and exceeds the vault's maximum age"
+	case fsm.DueExpiring:
+		why = "the value expires on " + date(d.Expires)
+	default:
+		return
+	}
+	if v.Due = string(due); v.Why != "" {
+		why = v.Why + "; " + why
+	}
+	v.Why = why
 }
 
 // consumers returns the clients that have reported using one of the pipeline's secrets. It includes

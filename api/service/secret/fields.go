@@ -60,19 +60,21 @@ func (s *Service) Fields(ctx context.Context, req *hizov1.FieldsRequest) (*hizov
 	}
 	out := &hizov1.FieldsResponse{}
 	values := make([]map[string]secret.Bytes, len(data))
-	var names []string
+	dates, due := map[string]fsm.FieldDates{}, map[string]fsm.Due{}
 	for i, d := range data {
 		if values[i], err = res.Decrypt(d); err != nil {
 			return nil, err
 		}
 		defer envelope.WipeValue(values[i])
 		out.Versions = append(out.Versions, d.Ref.Version)
-		names = slices.AppendSeq(names, maps.Keys(values[i]))
+		for field, at := range res.Store.FieldDates(d.Ref, envelope.FieldNames(values[i])) {
+			dates[field], due[field] = at, res.Store.Due(d.Ref.Vault, d.Ref.Path, at, res.Time)
+		}
 	}
-	slices.Sort(names)
-	for _, field := range slices.Compact(names) {
+	for _, field := range slices.Sorted(maps.Keys(dates)) {
 		out.Fields = append(out.Fields, &hizov1.FieldsResponse_Field{
 			Name: field, Groups: groupsOf(field, values, req.GetCompare()),
+			ChangedUnix: dates[field].Changed / 1000, ExpiresUnix: dates[field].Expires / 1000, Due: string(due[field]),
 		})
 	}
 	return out, nil

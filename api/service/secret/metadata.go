@@ -2,6 +2,7 @@ package secret
 
 import (
 	"context"
+	"fmt"
 	"maps"
 	"slices"
 	"strings"
@@ -15,7 +16,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// PutMetadata changes the custom metadata of a secret.
+// PutMetadata changes the custom metadata, owner and description of a secret, and the expiry dates of
+// its fields.
 func (s *Service) PutMetadata(
 	ctx context.Context, req *hizov1.PutMetadataRequest,
 ) (*hizov1.PutMetadataResponse, error) {
@@ -32,8 +34,19 @@ func (s *Service) PutMetadata(
 	if max(len(req.GetCustom()), len(req.GetUnset())) > fsm.MaxMetadataKeys {
 		return nil, unfit
 	}
+	if len(req.GetOwner()) > fsm.MaxOwner || len(req.GetDescription()) > fsm.MaxDescription ||
+		strings.ContainsFunc(req.GetOwner()+req.GetDescription(), unicode.IsControl) {
+		return nil, apierror.Invalid("description",
+			"an owner has at most %d bytes and a description %d, without control characters: shorten it",
+			fsm.MaxOwner, fsm.MaxDescription)
+	}
+	detail := "metadata only"
+	if n := len(req.GetExpiresUnix()); n > 0 {
+		detail += fmt.Sprintf("; expiry dates: %d changed", n)
+	}
 	put := &fsm.MetadataPut{
 		Vault: req.GetVault(), Path: req.GetPath(), Replace: req.GetReplace(), Unset: req.GetUnset(),
+		Owner: req.Owner, Description: req.Description,
 	}
 	for _, key := range slices.Sorted(maps.Keys(req.GetCustom())) {
 		value := req.GetCustom()[key]
@@ -44,8 +57,8 @@ func (s *Service) PutMetadata(
 		put.Set = append(put.Set, fsm.MetadataPair{Key: key, Value: value})
 	}
 	_, err = s.change(ctx, &gate.Call{
-		Subjects: []gate.Subject{t}, Mutation: req, Reason: req.GetReason(), Detail: "metadata only",
-	}, func(a *gate.Attempt, _ guard) (fsm.Body, error) {
+		Subjects: []gate.Subject{t}, Mutation: req, Reason: req.GetReason(), Detail: detail,
+	}, func(a *gate.Attempt, _ guard) (_ fsm.Body, err error) {
 		if _, err := a.FindVault(put.Vault); err != nil {
 			return nil, err
 		}
@@ -53,10 +66,13 @@ func (s *Service) PutMetadata(
 			loadMetadata(a.Store, put.Vault, put.Path) == nil {
 			return nil, apierror.New(hizov1.ReasonNotFound)
 		}
-		return put, nil
+		if len(req.GetExpiresUnix()) > 0 {
+			put.Dates, err = expiryChange(a, req)
+		}
+		return put, err
 	})
 	if err != nil {
-		if apierror.From(err).Reason == hizov1.ReasonLimit {
+		if apierror.From(err).Reason == hizov1.ReasonLimit && len(put.Set) > 0 {
 			err = unfit
 		}
 		return nil, err

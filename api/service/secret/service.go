@@ -65,13 +65,15 @@ func (s *Service) Put(ctx context.Context, req *hizov1.PutRequest) (*hizov1.PutR
 		return nil, err
 	}
 	return s.storeVersion(ctx, t, req, req.GetFields(), req.Cas, req.GetRejectDroppedFields(),
-		func(a *gate.Attempt, _ guard, vault fsm.Vault, version uint32) (fsm.EncryptedValue, error) {
+		func(a *gate.Attempt, g guard, vault fsm.Vault, put *fsm.SecretPut) (err error) {
 			if req.GetRejectDroppedFields() {
 				if err := checkDroppedFields(a, req); err != nil {
-					return fsm.EncryptedValue{}, err
+					return err
 				}
 			}
-			return a.Encrypt(vault, req.GetPath(), version, value)
+			put.Dates = newDates(g, req, 0, envelope.FieldNames(value), req.GetFields())
+			put.Data, err = a.Encrypt(vault, req.GetPath(), put.Version, value)
+			return err
 		})
 }
 
@@ -82,15 +84,19 @@ type writeRequest interface {
 	GetPath() string
 	GetJsonFields() []string
 	GetRetryKey() string
+	GetExpiresUnix() int64
 }
 
-// storeVersion stores the result of the `encrypt` callback as the secret's next version. The
+// storeVersion stores the secret's next version, whose Data and Dates the `fill` callback sets. The
 // `fields` argument holds the fields that the request sets. If `exclusive` is true, storeVersion
 // first waits for earlier writes to finish. That is required if the callback reads the secret.
 func (s *Service) storeVersion(
 	ctx context.Context, t gate.Subject, req writeRequest, fields map[string][]byte, current *uint32, exclusive bool,
-	encrypt func(a *gate.Attempt, g guard, vault fsm.Vault, version uint32) (fsm.EncryptedValue, error),
+	fill func(a *gate.Attempt, g guard, vault fsm.Vault, put *fsm.SecretPut) error,
 ) (*hizov1.PutResponse, error) {
+	if err := checkExpiry(req.GetExpiresUnix()); err != nil {
+		return nil, err
+	}
 	cas := int64(-1)
 	if current != nil {
 		cas = int64(*current)
@@ -125,14 +131,11 @@ func (s *Service) storeVersion(
 			if err != nil {
 				return nil, err
 			}
-			data, err := encrypt(a, g, vault, reserved.version)
-			if err != nil {
+			put := &fsm.SecretPut{Vault: vault.Name, Path: req.GetPath(), Version: reserved.version, CAS: cas}
+			if err := fill(a, g, vault, put); err != nil {
 				return nil, err
 			}
 			a.Ordering = &reserved.ordering
-			put := &fsm.SecretPut{
-				Vault: vault.Name, Path: req.GetPath(), Version: reserved.version, CAS: cas, Data: data,
-			}
 			// SecretPutOnce detects a retry by comparing request contents. Use it only if the
 			// caller may reveal the secret, because the comparison could confirm a guess of the
 			// stored value.
@@ -266,14 +269,10 @@ func (s *Service) List(ctx context.Context, req *hizov1.ListSecretsRequest) (*hi
 		found := findSecrets(res.Store, req, only, limit+1)
 		list := request.SortedAfter(found, req.GetAfter(), func(sec fsm.Secret) string { return sec.Path })
 		items, next := request.FillPage(s.limits.NewPage(limit), list,
-			func(sec fsm.Secret) *hizov1.ListSecretsResponse_Item {
-				item := &hizov1.ListSecretsResponse_Item{Path: sec.Path, Current: sec.Current}
-				if versions := res.Store.Versions(vault, sec.Path); len(versions) > 0 {
-					item.UpdatedUnix = versions[len(versions)-1].Created / 1000
-				}
-				return item
-			})
-		return &hizov1.ListSecretsResponse{Items: items, More: next != ""}, nil
+			func(sec fsm.Secret) *hizov1.ListSecretsResponse_Item { return summarize(res.Store, sec, res.Time) })
+		return &hizov1.ListSecretsResponse{
+			Items: items, More: next != "", MaxAgeSeconds: res.Store.MaxAge(vault) / 1000,
+		}, nil
 	})
 }
 
@@ -301,7 +300,11 @@ func (s *Service) Versions(ctx context.Context, req *hizov1.VersionsRequest) (*h
 	}
 	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{t}},
 		func(res *gate.Result) (*hizov1.VersionsResponse, error) {
-			return versionsOf(res.Store, req.GetVault(), req.GetPath(), req.GetWithMetadata())
+			out, err := versionsOf(res.Store, req.GetVault(), req.GetPath(), req.GetWithMetadata())
+			if head, ok := res.Store.Secret(req.GetVault(), req.GetPath()); ok && err == nil {
+				out.Summary = summarize(res.Store, head, res.Time)
+			}
+			return out, err
 		})
 }
 

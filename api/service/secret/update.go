@@ -19,9 +19,8 @@ import (
 	"github.com/hizo/hizo/fsm"
 )
 
-// Update creates a new version of a secret from an existing version. It never compares a new value
-// with the old value, because a caller without the reveal permission could use that to confirm a
-// guess.
+// Update creates a new version of a secret from an existing version. It does so even if no value
+// changes, because a caller without the reveal permission could otherwise confirm a guess.
 func (s *Service) Update(ctx context.Context, req *hizov1.UpdateRequest) (*hizov1.PutResponse, error) {
 	t, err := request.OnSecret(policy.Put, req.GetVault(), req.GetPath())
 	if err != nil {
@@ -49,25 +48,24 @@ func (s *Service) Update(ctx context.Context, req *hizov1.UpdateRequest) (*hizov
 		t.Detail = fmt.Sprintf("from version %d; %s", from, t.Detail)
 	}
 	return s.storeVersion(ctx, t, req, req.GetSet(), req.Cas, true,
-		func(a *gate.Attempt, g guard, vault fsm.Vault, version uint32) (none fsm.EncryptedValue, err error) {
+		func(a *gate.Attempt, g guard, vault fsm.Vault, put *fsm.SecretPut) error {
 			if req.GetFromVersion() != 0 {
 				if err := g.checkRollback(); err != nil {
-					return none, err
+					return err
 				}
 				rotation := fsm.ObjRotation(vault.Name, req.GetPath())
 				if a.DependOn(rotation); a.Store.Index(rotation) != 0 {
-					return none,
-						apierror.Conflict("%s has a rotation, so its server may reject an earlier value: change single fields with `hizo secret set`, or run `hizo rotation delete` first", t.Name)
+					return apierror.Conflict("%s has a rotation, so its server may reject an earlier value: change single fields with `hizo secret set`, or run `hizo rotation delete` first", t.Name)
 				}
 			}
 			draft, err := a.OpenDraft(fsm.Ref{Vault: vault.Name, Path: req.GetPath(), Version: req.GetFromVersion()})
 			if err != nil {
-				return none, err
+				return err
 			}
 			defer draft.Wipe()
 			for _, field := range req.GetUnset() {
 				if !draft.Unset(field) && !req.GetLenient() {
-					return none, request.FieldNotFound(t.Name, field)
+					return request.FieldNotFound(t.Name, field)
 				}
 			}
 			for field, value := range req.GetSet() {
@@ -76,17 +74,19 @@ func (s *Service) Update(ctx context.Context, req *hizov1.UpdateRequest) (*hizov
 			}
 			switch n := len(draft.Fields()); {
 			case n == 0 && !req.GetLenient():
-				return none, apierror.Invalid("unset",
+				return apierror.Invalid("unset",
 					"a secret needs at least one field: `hizo secret delete` removes the whole version")
 			case n > s.limits.Fields:
-				return none, apierror.Invalid("set", "a secret has at most %d fields: use several secrets",
+				return apierror.Invalid("set", "a secret has at most %d fields: use several secrets",
 					s.limits.Fields)
 			case draft.Size() > s.limits.Value:
-				return none, apierror.Newf(hizov1.ReasonTooLarge,
+				return apierror.Newf(hizov1.ReasonTooLarge,
 					"with its other fields the secret would have more than %d bytes: use several secrets",
 					s.limits.Value)
 			}
-			return draft.Encrypt(vault, version)
+			put.Dates = newDates(g, req, draft.From.Version, draft.Fields(), req.GetSet())
+			put.Data, err = draft.Encrypt(vault, put.Version)
+			return err
 		})
 }
 

@@ -5,6 +5,7 @@ package vault
 
 import (
 	"context"
+	"fmt"
 
 	"github.com/hizo/hizo/api/apierror"
 	"github.com/hizo/hizo/api/gate"
@@ -77,6 +78,33 @@ func (s *Service) CreateVault(ctx context.Context, req *hizov1.CreateVaultReques
 	return &hizov1.Vault{Name: vault, KeyGeneration: 1, CreatedUnix: res.Time / 1000}, nil
 }
 
+// maxMaxAge is 100 years, in seconds.
+const maxMaxAge = 100 * 365 * 24 * 3600
+
+// SetMaxAge sets or removes the maximum age of a vault's fields.
+func (s *Service) SetMaxAge(ctx context.Context, req *hizov1.SetMaxAgeRequest) (*hizov1.Vault, error) {
+	vault, seconds := req.GetName(), req.GetMaxAgeSeconds()
+	if _, err := name.Vault(vault); err != nil {
+		return nil, err
+	}
+	if seconds < 0 || seconds > maxMaxAge {
+		return nil, apierror.Invalid("max_age_seconds", "a maximum age is at most 100 years: pass 0 to remove it")
+	}
+	res, err := s.gate.Do(ctx, &gate.Call{
+		Mutation: req, Subjects: []gate.Subject{gate.OnVault(policy.VaultMaxAge, vault)},
+		Detail: fmt.Sprintf("%d seconds", seconds),
+		Body: func(a *gate.Attempt) (fsm.Body, error) {
+			_, err := a.FindVault(vault)
+			return &fsm.MaxAge{Vault: vault, Millis: seconds * 1000}, err
+		},
+	})
+	if err != nil {
+		return nil, err
+	}
+	v, _ := res.Store.Vault(vault)
+	return vaultToProto(res.Store, v), nil
+}
+
 func wrappedKeyToProto(k keyring.WrappedKey, now int64) fsm.WrappedKey {
 	return fsm.WrappedKey{
 		Purpose: k.Purpose, Generation: k.Generation, RootGeneration: k.RootGeneration, Ciphertext: k.Ciphertext,
@@ -120,5 +148,6 @@ func vaultToProto(store *fsm.Store, v fsm.Vault) *hizov1.Vault {
 	d, _ := store.Delegation(v.Name)
 	return &hizov1.Vault{
 		Name: v.Name, KeyGeneration: v.Generation, CreatedUnix: v.Created / 1000, QuotaPercent: d.Quota, Allow: d.Allow,
+		MaxAgeSeconds: store.MaxAge(v.Name) / 1000,
 	}
 }

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"errors"
 	"fmt"
 	"strings"
 	"time"
@@ -57,6 +58,24 @@ func parseTime(text string, now time.Time) (Time, error) {
 		return 0, fmt.Errorf("%q is neither a date (2026-01-31, today, yesterday), a time (2026-01-31T15:04:05Z) nor an age (90m, 12h, 7d)", text)
 	}
 	return Time(now.Add(-ago).UnixMilli()), nil
+}
+
+// Expiry is a command-line argument for an expiry date, stored as Unix seconds. It accepts a date, a
+// time, or a duration, which means that long from now.
+type Expiry int64
+
+// UnmarshalText implements encoding.TextUnmarshaler.
+func (e *Expiry) UnmarshalText(text []byte) error {
+	if ahead, err := timespan.Parse(string(text)); err == nil {
+		*e = Expiry(time.Now().Add(ahead).Unix())
+		return nil
+	}
+	at, err := parseTime(string(text), time.Now())
+	if *e = Expiry(at / 1000); err != nil || *e <= 0 {
+		// The error omits the text, which could be a value pasted by mistake.
+		return errors.New("an expiry is a date (2027-06-30), a time (2027-06-30T15:04:05Z) or a duration from now (90d)")
+	}
+	return nil
 }
 
 // TimeRange holds the flags that limit a query to a period.

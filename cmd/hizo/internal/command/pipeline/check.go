@@ -37,7 +37,11 @@ func (c *checkCmd) Run(s *cli.Session, cl *client.Client) error {
 		if v.GetWhy() != "" {
 			text += ": " + v.GetWhy()
 		}
-		t.Add(v.GetVerdict(), text)
+		label := v.GetVerdict()
+		if label == "gets" && v.GetDue() != "" {
+			label = "due"
+		}
+		t.Add(label, text)
 	}
 	for _, u := range r.GetConsumers() {
 		t.Add("consumer", fmt.Sprintf("%s %s uses version %d of %s (current: %d), seen %s", u.GetPrincipal(), u.GetId(),

@@ -117,7 +117,7 @@ func (c *editCmd) prompt(s *cli.Session, cl *client.Client) error {
 	if !s.Interactive() {
 		return errors.New("cannot edit without a terminal: use `hizo secret set`")
 	}
-	names, version, err := fieldNames(s, cl, c.Secret, 0)
+	names, version, err := fieldNames(s, cl, c.Secret)
 	if err != nil {
 		return err
 	}

@@ -251,7 +251,7 @@ func (p *importPlan) planStore(secret cli.SecretName, content secretfile.Secret,
 	if err := p.planVault(secret.Vault); err != nil {
 		return nil, err
 	}
-	have, version, err := fieldNames(p.s, p.cl, secret, 0)
+	have, version, err := fieldNames(p.s, p.cl, secret)
 	if err != nil && status.Code(err) != codes.NotFound {
 		return nil, err
 	}

@@ -19,6 +19,7 @@ type putCmd struct {
 	Secret  cli.SecretName `arg:"" name:"vault/path" help:"Where to store the secret."`
 	Fields  []string       `arg:"" name:"field" help:"Fields to store. FIELD prompts for the value. FIELD=- reads standard input. FIELD=@FILE reads a file. FIELD=VALUE sets the value directly and exposes it in your shell history."`
 	Cas     *uint32        `placeholder:"N" help:"Store only if the current version is N. Use 0 to require that the secret does not exist."`
+	Expires cli.Expiry     `placeholder:"DATE" help:"Expiry date of these fields, as a date (2027-06-30) or a duration from now (90d). It only causes warnings."`
 	Replace bool           `help:"Remove existing fields that you do not specify."`
 }
 
@@ -30,6 +31,7 @@ func (c *putCmd) Run(s *cli.Session, cl *client.Client) error {
 	}
 	req := &hizov1.PutRequest{
 		Vault: c.Secret.Vault, Path: c.Secret.Path, Fields: fields, Cas: c.Cas, RejectDroppedFields: !c.Replace,
+		ExpiresUnix: int64(c.Expires),
 	}
 	put, err := cl.Secrets().Put(s.Ctx, req)
 	if e, ok := errors.AsType[*client.Error](err); ok && e.Metadata[hizov1.InfoDroppedFields] != "" && s.Interactive() {

@@ -21,7 +21,8 @@ type Cmd struct {
 	Unset     unsetCmd     `cmd:"" help:"Remove fields. Other fields are kept."`
 	Edit      editCmd      `cmd:"" help:"Change a secret in your editor. The file stays in memory."`
 	Rollback  rollbackCmd  `cmd:"" help:"Restore an earlier version as the newest one."`
-	Fields    fieldsCmd    `cmd:"" help:"List the names of a secret's fields."`
+	Fields    fieldsCmd    `cmd:"" help:"List a secret's fields with their ages and expiry dates."`
+	Annotate  annotateCmd  `cmd:"" help:"Set a secret's owner and description, or the expiry date of fields, without a new version."`
 	Diff      diffCmd      `cmd:"" help:"Show which fields differ between versions or environments, without their values."`
 	Get       getCmd       `cmd:"" help:"Reveal a secret. Requires the SecurityEngineer role."`
 	List      listCmd      `cmd:"" help:"List the secret paths in a vault."`
@@ -92,9 +93,15 @@ func (c *listCmd) Run(s *cli.Session, cl *client.Client) (err error) {
 	if err != nil {
 		return err
 	}
-	t := cli.Table{Head: []string{"PATH", "CURRENT", "UPDATED"}}
+	t := cli.Table{Head: []string{"PATH", "CURRENT", "UPDATED", "LAST USED", "OWNER", "STATE"}}
 	for _, i := range all.GetItems() {
-		t.Add(i.GetPath(), fmt.Sprint(i.GetCurrent()), cli.FormatTime(i.GetUpdatedUnix()))
+		lastUsed, _, _ := strings.Cut(cli.FormatTime(i.GetLastUsedUnix()), " ") // it is precise to a day
+		state := i.GetDue()
+		if i.GetUnused() {
+			state = strings.TrimPrefix(state+", unused", ", ")
+		}
+		t.Add(i.GetPath(), fmt.Sprint(i.GetCurrent()), cli.FormatTime(i.GetUpdatedUnix()), lastUsed,
+			cli.OrDash(i.GetOwner()), cli.OrDash(state))
 	}
 	if s.Flags.Format == "table" && all.GetMore() {
 		s.Note("there are more: raise --limit")
@@ -273,24 +280,20 @@ type fieldsCmd struct {
 }
 
 func (c *fieldsCmd) Run(s *cli.Session, cl *client.Client) error {
-	names, version, err := fieldNames(s, cl, c.Secret, c.Version)
-	if err != nil {
-		return err
+	got, err := cl.Secrets().Fields(s.Ctx, &hizov1.FieldsRequest{
+		Refs: []*hizov1.FieldsRequest_Ref{{Vault: c.Secret.Vault, Path: c.Secret.Path, Version: c.Version}},
+	})
+	t := cli.Table{Head: []string{"FIELD", "CHANGED", "EXPIRES", "STATE"}}
+	for _, f := range got.GetFields() {
+		t.Add(f.GetName(), cli.FormatTime(f.GetChangedUnix()), cli.FormatTime(f.GetExpiresUnix()), cli.OrDash(f.GetDue()))
 	}
-	t := cli.Table{Head: []string{"FIELD"}}
-	for _, field := range names {
-		t.Add(field)
-	}
-	return s.ShowValue(map[string]any{"version": version, "fields": names}, t)
+	return s.ShowResult(got, err, t)
 }
 
-// fieldNames returns the sorted field names of a secret version, and that version's number. Version
-// 0 selects the current version.
-func fieldNames(
-	s *cli.Session, cl *client.Client, secret cli.SecretName, version uint32,
-) (names []string, found uint32, err error) {
+// fieldNames returns the sorted field names of a secret's current version, and that version's number.
+func fieldNames(s *cli.Session, cl *client.Client, secret cli.SecretName) (names []string, found uint32, err error) {
 	got, err := cl.Secrets().Fields(s.Ctx, &hizov1.FieldsRequest{
-		Refs: []*hizov1.FieldsRequest_Ref{{Vault: secret.Vault, Path: secret.Path, Version: version}},
+		Refs: []*hizov1.FieldsRequest_Ref{{Vault: secret.Vault, Path: secret.Path}},
 	})
 	if err != nil {
 		return nil, 0, err

@@ -16,6 +16,7 @@ import (
 type Cmd struct {
 	Create createCmd `cmd:"" help:"Create a vault, which has its own keys."`
 	List   listCmd   `cmd:"" help:"List the vaults in which you have a role."`
+	Set    setCmd    `cmd:"" help:"Set the maximum age of a vault's values."`
 	Delete deleteCmd `cmd:"" help:"Delete an empty vault with its roles, shares and disabled workloads. Its name cannot be used again."`
 
 	Delegate  delegateCmd  `cmd:"" help:"Let a vault have its own SecurityEngineers, or change its quota and allowlist."`
@@ -33,7 +34,7 @@ func (c *createCmd) Run(s *cli.Session, cl *client.Client) error {
 }
 
 // Table formats vaults with one row each. The columns for delegation appear only if one of the
-// vaults is delegated.
+// vaults is delegated, and likewise that for the maximum age.
 func Table(all ...*hizov1.Vault) cli.Table {
 	t := cli.Table{Head: []string{"VAULT", "KEY GENERATION", "CREATED"}}
 	if slices.ContainsFunc(all, func(v *hizov1.Vault) bool { return v.GetQuotaPercent() != 0 }) {
@@ -47,7 +48,24 @@ func Table(all ...*hizov1.Vault) cli.Table {
 		row := []string{v.GetName(), fmt.Sprint(v.GetKeyGeneration()), cli.FormatTime(v.GetCreatedUnix()), quota, allow}
 		t.Add(row[:len(t.Head)]...)
 	}
+	if slices.ContainsFunc(all, func(v *hizov1.Vault) bool { return v.GetMaxAgeSeconds() != 0 }) {
+		t.Head = append(t.Head, "MAX AGE")
+		for i, v := range all {
+			t.Rows[i] = append(t.Rows[i], formatMaxAge(v.GetMaxAgeSeconds()))
+		}
+	}
 	return t
+}
+
+func formatMaxAge(seconds int64) string {
+	const day = 24 * 3600
+	switch {
+	case seconds == 0:
+		return "-"
+	case seconds%day == 0:
+		return fmt.Sprint(seconds/day, "d")
+	}
+	return cli.FormatSeconds(seconds)
 }
 
 type listCmd struct{}
@@ -55,6 +73,16 @@ type listCmd struct{}
 func (listCmd) Run(s *cli.Session, cl *client.Client) error {
 	l, err := cl.Vaults().ListVaults(s.Ctx, &hizov1.ListVaultsRequest{})
 	return s.ShowResult(l, err, withUsage(Table(l.GetVaults()...), l.GetVaults()))
+}
+
+type setCmd struct {
+	Name   string       `arg:"" name:"vault" help:"Name of the vault."`
+	MaxAge cli.Duration `required:"" placeholder:"D" help:"Warn about fields that have not changed for this long, such as 90d, except in secrets with a rotation. 0s removes the limit."`
+}
+
+func (c *setCmd) Run(s *cli.Session, cl *client.Client) error {
+	v, err := cl.Vaults().SetMaxAge(s.Ctx, &hizov1.SetMaxAgeRequest{Name: c.Name, MaxAgeSeconds: c.MaxAge.Seconds()})
+	return s.ShowResult(v, err, Table(v))
 }
 
 type deleteCmd struct {
