@@ -43,7 +43,7 @@ func TestOverviewShowsOnlyListableSecrets(t *testing.T) {
 	lead, writer := c.Team("a", "lena"), c.User("wanda")
 	c.Vault("b")
 	if _, err := c.Engineer.Identities().GrantRole(t.Context(),
-		&hizov1.RoleRequest{Role: "Writer", Principal: "user/wanda", Vault: "a", Path: "keys"}); err != nil {
+		&hizov1.RoleRequest{Role: "Writer", Name: "user/wanda", Vault: "a", Path: "keys"}); err != nil {
 		t.Fatal(err)
 	}
 	putExpired(t, lead, "a", "keys/x", 1)
