@@ -42,7 +42,8 @@ type collector struct {
 	cl      *client.Client
 	req     Request
 	secrets []*hizov1.ListSecretsResponse_Item
-	fromLog []*Section // the sections that were filled from audit records
+	maxAge  time.Duration // the vault's maximum age, or 0
+	fromLog []*Section    // the sections that were filled from audit records
 }
 
 // Collect makes a report, using only paginated calls. It fails if the caller cannot list the vault's
@@ -68,6 +69,7 @@ func Collect(ctx context.Context, cl *client.Client, req Request) (*Report, erro
 		if err != nil {
 			return nil, err
 		}
+		c.maxAge = time.Duration(page.GetMaxAgeSeconds()) * time.Second
 		if c.secrets = append(c.secrets, page.GetItems()...); !page.GetMore() {
 			break
 		}
@@ -98,10 +100,15 @@ func (c *collector) section(id, title, columns, about string) *Section {
 }
 
 func (c *collector) ages() {
-	s := c.section("ages", "Age and rotation", "secret exception age_days created rotation next_rotation",
-		fmt.Sprintf("As of today. The age is that of the secret's newest version, so a field that this version left "+
-			"unchanged is older. Exceptions are rotations that fail, are overdue or are paused, and secrets older "+
-			"than %d days that have no rotation.", maxAgeDays))
+	old := fmt.Sprintf("secrets older than %d days without a rotation (the vault has no maximum age)", maxAgeDays)
+	if c.maxAge != 0 {
+		old = fmt.Sprintf("secrets older than the vault's maximum age of %.4g days", c.maxAge.Hours()/24)
+	}
+	s := c.section("ages", "Age and rotation",
+		"secret exception age_days owner expires last_used rotation next_rotation",
+		"As of today. The age is that of the current version's oldest field. The last use can be a day later than "+
+			"shown. Exceptions are rotations that fail, are overdue or are paused, fields that have expired or "+
+			"expire within 30 days, and "+old+".")
 	list, err := c.cl.Rotations().List(c.ctx, &hizov1.ListRotationsRequest{Vault: c.Vault})
 	if err != nil {
 		s.fail(err)
@@ -116,15 +123,15 @@ func (c *collector) ages() {
 		{label: "up to 30 days"}, {label: "31 to 90 days"}, {label: "91 to 365 days"}, {label: "over 365 days"},
 	}}
 	oldestFirst := slices.SortedStableFunc(slices.Values(c.secrets), func(a, b *hizov1.ListSecretsResponse_Item) int {
-		return cmp.Compare(a.GetUpdatedUnix(), b.GetUpdatedUnix())
+		return cmp.Compare(a.GetOldestFieldUnix(), b.GetOldestFieldUnix())
 	})
 	for _, secret := range oldestFirst {
 		name, r := c.Vault+"/"+secret.GetPath(), rotationOf[secret.GetPath()]
-		if secret.GetUpdatedUnix() == 0 {
-			s.add(name, "has no version")
+		if secret.GetOldestFieldUnix() == 0 {
+			s.add(name, "has no readable version", "", secret.GetOwner())
 			continue
 		}
-		age := max(0, int(c.Created.Sub(time.Unix(secret.GetUpdatedUnix(), 0))/day))
+		age := max(0, int(c.Created.Sub(time.Unix(secret.GetOldestFieldUnix(), 0))/day))
 		bucket, _ := slices.BinarySearch(limits, age)
 		s.chart.bars[bucket].value++
 		schedule, next := "none", ""
@@ -132,15 +139,23 @@ func (c *collector) ages() {
 			schedule = r.GetTarget() + ", " + rotations.FormatSchedule(r)
 		}
 		if r.GetNextRunUnix() != 0 && !r.GetPaused() {
-			next = cli.FormatTime(r.GetNextRunUnix())
+			next = formatDate(r.GetNextRunUnix())
 		}
-		s.add(name, ageException(age, r), age, cli.FormatTime(secret.GetUpdatedUnix()), schedule, next)
+		problems := slices.DeleteFunc([]string{dueText[secret.GetDue()], c.ageException(age, r)},
+			func(text string) bool { return text == "" })
+		s.add(name, strings.Join(problems, "; "), age, secret.GetOwner(), formatDate(secret.GetExpiresUnix()),
+			formatDate(secret.GetLastUsedUnix()), schedule, next)
 	}
 	s.Summary = fmt.Sprintf("%s, %d with a rotation.", count(len(c.secrets), "secret"), len(rotationOf))
 }
 
+// dueText describes the values of ListSecretsResponse.Item.due.
+var dueText = map[string]string{
+	"expired": "a field has expired", "old": "older than the maximum age", "soon": "a field expires soon",
+}
+
 // ageException describes what needs attention about a secret, or returns "". The rotation may be nil.
-func ageException(ageDays int, r *hizov1.Rotation) string {
+func (c *collector) ageException(ageDays int, r *hizov1.Rotation) string {
 	switch {
 	case r.GetFailure() != "":
 		return "rotation failed: " + r.GetFailure()
@@ -150,7 +165,7 @@ func ageException(ageDays int, r *hizov1.Rotation) string {
 		return "rotation is overdue"
 	case r.GetDryRunFailure() != "":
 		return "rotation's dry run failed: " + r.GetDryRunFailure()
-	case r == nil && ageDays > maxAgeDays:
+	case r == nil && c.maxAge == 0 && ageDays > maxAgeDays:
 		return fmt.Sprintf("older than %d days, no rotation", maxAgeDays)
 	}
 	return ""

@@ -166,6 +166,14 @@ func (r *Report) period() string { return formatTime(r.Since) + " to " + formatT
 
 func formatTime(t time.Time) string { return cli.FormatTime(t.Unix()) }
 
+// formatDate returns the day of a Unix time in UTC, or "" for 0.
+func formatDate(unix int64) string {
+	if unix == 0 {
+		return ""
+	}
+	return time.Unix(unix, 0).UTC().Format(time.DateOnly)
+}
+
 func formatMilli(ms int64) string { return cli.FormatTime(ms / 1000) }
 
 // count returns a number with a noun, such as "1 secret" or "2 secrets".

@@ -84,7 +84,7 @@ func TestAgeException(t *testing.T) {
 		{1, &hizov1.Rotation{Overdue: true}, "rotation is overdue"},
 		{1, &hizov1.Rotation{Failure: "timeout"}, "rotation failed: timeout"},
 	} {
-		if got := ageException(tt.age, tt.rotation); got != tt.want {
+		if got := new(collector).ageException(tt.age, tt.rotation); got != tt.want {
 			t.Errorf("%d days, %v: got %q, want %q", tt.age, tt.rotation, got, tt.want)
 		}
 	}
