@@ -94,7 +94,8 @@ func (t *team) expand(request string, other *team, foreign uint) string {
 			foreign >>= 1
 		}
 		quoted := strconv.Quote(cmp.Or(from.own[v[1:]], t.vars[v[1:]]))
-		return quoted[1 : len(quoted)-1]
+		// A random key can contain a dollar sign, and some requests are expanded twice.
+		return strings.ReplaceAll(quoted[1:len(quoted)-1], "$", `\044`)
 	})
 }
 
