@@ -285,7 +285,8 @@ func (c *fieldsCmd) Run(s *cli.Session, cl *client.Client) error {
 	})
 	t := cli.Table{Head: []string{"FIELD", "CHANGED", "EXPIRES", "STATE"}}
 	for _, f := range got.GetFields() {
-		t.Add(f.GetName(), cli.FormatTime(f.GetChangedUnix()), cli.FormatTime(f.GetExpiresUnix()), cli.OrDash(f.GetDue()))
+		t.Add(f.GetName(), cli.FormatTime(f.GetChangedUnix()), cli.FormatTime(f.GetExpiresUnix()),
+			cli.OrDash(f.GetDue()))
 	}
 	return s.ShowResult(got, err, t)
 }
