@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"bytes"
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -11,6 +12,8 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
+
+	"github.com/hizo/hizo/cmd/hizo/internal/git"
 )
 
 // Repository is a git repository. The git program reads it.
@@ -21,8 +24,10 @@ type Repository struct {
 }
 
 // OpenRepository returns the repository that dir belongs to.
-func OpenRepository(dir string) (*Repository, error) {
-	out, err := exec.Command("git", "-C", dir, "rev-parse", "--is-shallow-repository", "--git-common-dir").Output()
+func OpenRepository(ctx context.Context, dir string) (*Repository, error) {
+	ctx, cancel := context.WithTimeout(ctx, git.Timeout)
+	defer cancel()
+	out, err := git.Command(ctx, dir, "rev-parse", "--is-shallow-repository", "--git-common-dir").Output()
 	if _, ok := errors.AsType[*exec.ExitError](err); ok { // its message quotes paths, which cannot be redacted yet
 		return nil, errors.New("git cannot open a repository in this directory: `git status` says why")
 	} else if err != nil {
@@ -37,9 +42,9 @@ func OpenRepository(dir string) (*Repository, error) {
 
 // git runs git, and passes its output to read, which must consume all of it or fail.
 func (x *Search) git(repo *Repository, stdin string, read func(*bufio.Reader) error, args ...string) error {
-	cmd := exec.CommandContext(x.session.Ctx, "git", append([]string{"-C", repo.dir, "--no-replace-objects"}, args...)...)
+	cmd := git.Command(x.session.Ctx, repo.dir, args[0], args[1:]...)
 	var stderr bytes.Buffer
-	cmd.Stdin, cmd.Stderr, cmd.Env = strings.NewReader(stdin), &stderr, append(os.Environ(), "GIT_NO_LAZY_FETCH=1", "LC_ALL=C")
+	cmd.Stdin, cmd.Stderr = strings.NewReader(stdin), &stderr
 	out, err := cmd.StdoutPipe()
 	if err == nil {
 		err = cmd.Start()
@@ -86,7 +91,7 @@ func (x *Search) History(repo *Repository) {
 		x.fail(at, errors.New("partial clone: clone it without --filter"))
 	}
 	places, err := x.changes(repo, "log", "--all", "--reflog", "--reverse", "--date-order", "--root",
-		"--diff-merges=first-parent", "--no-show-signature", "--format=%H")
+		"--diff-merges=first-parent", "--format=%H")
 	if err = cmp.Or(err, x.objects(repo, places, "", "--batch-all-objects", "--unordered")); err != nil {
 		x.fail(at, err)
 	}
@@ -130,7 +135,7 @@ func (x *Search) changes(repo *Repository, args ...string) (map[string]Place, er
 				places[id] = at
 			}
 		}
-	}, append(args, "--raw", "-z", "--no-abbrev", "--no-renames", "--no-relative", "--no-color", "--ignore-submodules=none")...)
+	}, append(args, "--raw", "-z", "--no-abbrev", "--no-renames", "--no-relative", "--ignore-submodules=none")...)
 }
 
 // shortID is the number of digits with which git objects are named.

@@ -2,6 +2,7 @@
 package scan
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -24,7 +25,7 @@ type Cmd struct {
 
 // Run runs the command. It checks its arguments first, so that a mistake reveals nothing.
 func (c *Cmd) Run(s *cli.Session) error {
-	search, err := c.inputs()
+	search, err := c.inputs(s.Ctx)
 	if err != nil {
 		return err
 	}
@@ -63,7 +64,7 @@ func (c *Cmd) Run(s *cli.Session) error {
 }
 
 // inputs returns the function that searches what the arguments name.
-func (c *Cmd) inputs() (func(*leaks.Search), error) {
+func (c *Cmd) inputs(ctx context.Context) (func(*leaks.Search), error) {
 	if len(c.Paths) == 0 {
 		c.Paths = []string{"."}
 	}
@@ -79,7 +80,7 @@ func (c *Cmd) inputs() (func(*leaks.Search), error) {
 	if len(c.Paths) > 1 {
 		return nil, errors.New("--staged and --history search one repository: name only its directory")
 	}
-	repo, err := leaks.OpenRepository(c.Paths[0])
+	repo, err := leaks.OpenRepository(ctx, c.Paths[0])
 	if c.Staged {
 		return func(x *leaks.Search) { x.Staged(repo) }, err
 	}

@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"maps"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -17,6 +16,7 @@ import (
 	"github.com/hizo/hizo/api/name"
 	"github.com/hizo/hizo/cmd/hizo/internal/cli"
 	"github.com/hizo/hizo/cmd/hizo/internal/dotenv"
+	"github.com/hizo/hizo/cmd/hizo/internal/git"
 	"github.com/hizo/hizo/cmd/hizo/internal/secretfile"
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
 )
@@ -222,15 +222,14 @@ func gitHistory(ctx context.Context, path string) (patches []byte, err error) {
 			return nil, nil
 		}
 	}
+	ctx, cancel := context.WithTimeout(ctx, git.Timeout)
+	defer cancel()
 	for _, command := range [][]string{
-		{"log", "--all", "--reflog", "--full-history", "-m", "--root", "--format=", "--no-show-signature"},
+		{"log", "--all", "--reflog", "--full-history", "-m", "--root", "--format="},
 		{"diff", "--cached"},
 	} {
-		git := exec.CommandContext(ctx, "git", slices.Concat([]string{"--literal-pathspecs"}, command, []string{
-			"--patch", "--text", "--no-color", "--no-ext-diff", "--no-textconv", "--", filepath.Base(path),
-		})...)
-		git.Dir = filepath.Dir(path)
-		out, err := git.Output()
+		args := slices.Concat(command[1:], []string{"--patch", "--text", "--", filepath.Base(path)})
+		out, err := git.Command(ctx, filepath.Dir(path), command[0], args...).Output()
 		if err != nil {
 			return nil, fmt.Errorf("git %s: %w", command[0], err)
 		}
