@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -141,9 +142,12 @@ func (x *Search) changes(repo *Repository, args ...string) (map[string]Place, er
 // shortID is the number of digits with which git objects are named.
 const shortID = 12
 
+var errMissing = errors.New("missing from the repository")
+
 // objects searches the objects with the given IDs, or those that the flags of git cat-file select.
 func (x *Search) objects(repo *Repository, places map[string]Place, ids string, flags ...string) error {
 	var wanted strings.Builder
+	unlisted := maps.Clone(places)
 	placeOf := func(id, kind string) Place {
 		if at, ok := places[id]; ok {
 			return at
@@ -151,12 +155,13 @@ func (x *Search) objects(repo *Repository, places map[string]Place, ids string, 
 		return Place{Commit: id[:min(len(id), shortID)], Path: "(" + kind + " object)"}
 	}
 	listErr := x.git(repo, ids, eachObject(func(_ *bufio.Reader, id, kind string, size int64) error {
+		delete(unlisted, id)
 		switch at := placeOf(id, kind); {
 		case kind == "tree": // changes has searched the names
 		case x.ignore.hasPath(at.Path):
 			x.exclude(at, "in "+ignoreFile)
 		case kind == "missing":
-			x.fail(at, errors.New("missing from the repository"))
+			x.fail(at, errMissing)
 		case size > maxStream:
 			x.fail(at, errTooLarge)
 		default:
@@ -165,6 +170,11 @@ func (x *Search) objects(repo *Repository, places map[string]Place, ids string, 
 		}
 		return nil
 	}), append([]string{"cat-file", "--batch-check"}, flags...)...)
+	for _, at := range unlisted { // --batch-all-objects lists only what exists
+		if listErr == nil && !x.ignore.hasPath(at.Path) {
+			x.fail(at, errMissing)
+		}
+	}
 	return cmp.Or(listErr, x.git(repo, wanted.String(), eachObject(func(r *bufio.Reader, id, kind string, size int64) error {
 		if kind == "missing" {
 			return errors.New("an object is missing: run `git fsck`")
