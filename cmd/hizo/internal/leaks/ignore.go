@@ -21,6 +21,9 @@ type Ignore []string
 
 // ReadIgnore reads .hizoignore in the working directory, if there is one.
 func ReadIgnore() (ignore Ignore, _ error) {
+	if info, err := os.Lstat(ignoreFile); err == nil && !info.Mode().IsRegular() {
+		return nil, errors.New(ignoreFile + " must be a regular file") // a link could consume the input of the scan
+	}
 	text, err := cli.ReadFile(ignoreFile, 1<<20)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
