@@ -20,6 +20,7 @@ import (
 // Repository is a git repository. The git program reads it.
 type Repository struct {
 	dir     string
+	top     string // the directory that git's paths are relative to
 	gitDir  string
 	shallow bool
 }
@@ -28,17 +29,27 @@ type Repository struct {
 func OpenRepository(ctx context.Context, dir string) (*Repository, error) {
 	ctx, cancel := context.WithTimeout(ctx, git.Timeout)
 	defer cancel()
-	out, err := git.Command(ctx, dir, "rev-parse", "--is-shallow-repository", "--git-common-dir").Output()
+	out, err := git.Command(ctx, dir, "rev-parse", "--is-shallow-repository", "--git-common-dir",
+		"--show-cdup").Output()
 	if _, ok := errors.AsType[*exec.ExitError](err); ok { // its message quotes paths, which cannot be redacted yet
 		return nil, errors.New("git cannot open a repository in this directory: `git status` says why")
 	} else if err != nil {
 		return nil, fmt.Errorf("--staged and --history need git: %w", err)
 	}
-	shallow, gitDir, _ := strings.Cut(strings.TrimSpace(string(out)), "\n")
+	shallow, rest, _ := strings.Cut(strings.TrimSpace(string(out)), "\n")
+	gitDir, top, _ := strings.Cut(rest, "\n")
+	if !filepath.IsAbs(top) {
+		top = filepath.Join(dir, top)
+	}
 	if !filepath.IsAbs(gitDir) {
 		gitDir = filepath.Join(dir, gitDir)
 	}
-	return &Repository{dir: dir, gitDir: gitDir, shallow: shallow == "true"}, nil
+	return &Repository{dir: dir, top: top, gitDir: gitDir, shallow: shallow == "true"}, nil
+}
+
+// ignores reports whether .hizoignore excludes a file of the repository.
+func (x *Search) ignores(repo *Repository, at Place) bool {
+	return x.ignore.hasPath(filepath.Join(repo.top, at.Path))
 }
 
 // git runs git, and passes its output to read, which must consume all of it or fail.
@@ -120,7 +131,7 @@ func (x *Search) changes(repo *Repository, args ...string) (map[string]Place, er
 				return err
 			}
 			at, id := Place{Commit: commit, Path: strings.TrimSuffix(file, "\x00")}, change[3]
-			if change[4] == "A" && !x.ignore.hasPath(at.Path) {
+			if change[4] == "A" && !x.ignores(repo, at) {
 				x.searchName(at, at.Path)
 			}
 			switch old, seen := places[id]; {
@@ -132,7 +143,7 @@ func (x *Search) changes(repo *Repository, args ...string) (map[string]Place, er
 					x.exclude(Place{Path: at.Path}, "submodule: scan it separately")
 				}
 				submodules[at.Path] = true
-			case !seen || x.ignore.hasPath(old.Path):
+			case !seen || x.ignores(repo, old):
 				places[id] = at
 			}
 		}
@@ -158,7 +169,7 @@ func (x *Search) objects(repo *Repository, places map[string]Place, ids string, 
 		delete(unlisted, id)
 		switch at := placeOf(id, kind); {
 		case kind == "tree": // changes has searched the names
-		case x.ignore.hasPath(at.Path):
+		case x.ignores(repo, at):
 			x.exclude(at, "in "+ignoreFile)
 		case kind == "missing":
 			x.fail(at, errMissing)
@@ -171,7 +182,7 @@ func (x *Search) objects(repo *Repository, places map[string]Place, ids string, 
 		return nil
 	}), append([]string{"cat-file", "--batch-check"}, flags...)...)
 	for _, at := range unlisted { // --batch-all-objects lists only what exists
-		if listErr == nil && !x.ignore.hasPath(at.Path) {
+		if listErr == nil && !x.ignores(repo, at) {
 			x.fail(at, errMissing)
 		}
 	}

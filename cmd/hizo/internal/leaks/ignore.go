@@ -45,13 +45,14 @@ func (ig Ignore) hasField(s Source) bool {
 }
 
 // hasPath reports whether a pattern matches the file or one of its directories. As in .gitignore, a
-// pattern without a slash matches a name at any depth.
+// pattern without a slash matches a name at any depth, and nothing outside the working directory matches.
 func (ig Ignore) hasPath(file string) bool {
 	if len(ig) == 0 {
 		return false
 	}
-	if dir, err := os.Getwd(); err == nil {
-		file = strings.TrimPrefix(file, dir+string(filepath.Separator))
+	file, ok := belowWorkingDir(file)
+	if !ok {
+		return false
 	}
 	for p := path.Clean(filepath.ToSlash(file)); p != path.Dir(p); p = path.Dir(p) {
 		for _, pattern := range ig {
@@ -65,4 +66,26 @@ func (ig Ignore) hasPath(file string) bool {
 		}
 	}
 	return false
+}
+
+// belowWorkingDir returns the path relative to the working directory, and whether it is inside of it.
+func belowWorkingDir(file string) (string, bool) {
+	if filepath.IsLocal(file) {
+		return file, true
+	}
+	dir, err := os.Getwd()
+	if err != nil {
+		return "", false
+	}
+	if rel, err := filepath.Rel(dir, file); err == nil && filepath.IsLocal(rel) {
+		return rel, true
+	}
+	if dir, err = filepath.EvalSymlinks(dir); err != nil { // ".." is the parent of the real directory
+		return "", false
+	}
+	if !filepath.IsAbs(file) {
+		file = filepath.Join(dir, file)
+	}
+	rel, err := filepath.Rel(dir, file)
+	return rel, err == nil && filepath.IsLocal(rel)
 }

@@ -30,6 +30,7 @@ func TestIgnoredPaths(t *testing.T) {
 	for path, want := range map[string]bool{
 		"a.db": true, "x/y/a.db": true, "./data/raw/a": true, "top/a": true,
 		"x/data/raw/a": false, "data/raw2": false, "x/top": false, "..": false, "/": false,
+		"../a.db": false, "/x.db/out": false, "../leaks/a.db": true,
 	} {
 		if ignore.hasPath(path) != want {
 			t.Errorf("hasPath(%s) = %v", path, !want)
