@@ -41,6 +41,8 @@ type Variable struct {
 	// Literal is like Value, except that each nonempty expansion of another variable is replaced by
 	// a NUL byte. So it contains only the text that the file's author wrote in this assignment.
 	Literal string
+	// Inherits reports whether the value depends on the environment, even on a variable that is not set.
+	Inherits bool
 	// Err is set if the value requires a variable that is missing, as in ${NAME:?}.
 	Err error
 	// Start and End are the byte offsets of the value in the file, including its quotes.

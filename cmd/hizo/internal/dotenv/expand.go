@@ -29,6 +29,7 @@ func (p *parser) lookup(name string) (string, bool) {
 		p.warn(warnBash)
 	}
 	if !own {
+		p.v.Inherits = p.v.Inherits || name != ""
 		return outer, inherited
 	}
 	if inherited && outer != value {

@@ -35,7 +35,7 @@ type importCmd struct {
 	NoPipeline bool             `xor:"pipeline" help:"Store the values without adding them to a pipeline."`
 	SplitURLs  bool             `name:"split-urls" help:"Store the user and password of each URL in a secret that can rotate. The pipeline gets the whole URL."`
 	Replace    bool             `help:"Remove fields that are not in the file. An import from a Vault server also overwrites newer values."`
-	Rewrite    bool             `help:"After storing the values, replace them in the .env file by references."`
+	Rewrite    bool             `help:"After storing the values, replace them in the .env file by references. Overwriting a different stored value needs --replace."`
 	DryRun     bool             `help:"Only show what would happen."`
 }
 
@@ -54,6 +54,7 @@ type importPlan struct {
 	vaults map[string]bool        // vaults that exist or will be created
 	caller *hizov1.WhoAmIResponse // set by isEngineer
 	urls   map[string]splitURL    // the split URLs, by field
+	keep   bool                   // if true, no stored value may change
 }
 
 // isEngineer reports whether the caller has the SecurityEngineer role in a vault. Other callers,
@@ -100,6 +101,7 @@ func (c *importCmd) Run(s *cli.Session, cl *client.Client) error {
 			"the file has several secrets: leave --pipeline out, and grant them with `hizo pipeline env set`")
 	}
 	plan := &importPlan{s: s, cl: cl, vaults: map[string]bool{}, urls: map[string]splitURL{}}
+	plan.keep = c.Rewrite && !c.Replace
 	defer func() {
 		for _, u := range plan.urls {
 			wipeFields(u.content.Fields)
@@ -255,8 +257,13 @@ func (p *importPlan) planStore(secret cli.SecretName, content secretfile.Secret,
 	if err != nil && status.Code(err) != codes.NotFound {
 		return nil, err
 	}
+	if p.keep {
+		if err := p.checkSameValues(secret, version, have, content); err != nil {
+			return nil, err
+		}
+	}
 	req := &hizov1.UpdateRequest{Vault: secret.Vault, Path: secret.Path, Set: content.Fields, JsonFields: content.JSON}
-	if replace {
+	if replace || p.keep {
 		req.Cas = &version
 	}
 	var rows [][]string

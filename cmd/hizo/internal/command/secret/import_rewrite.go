@@ -13,6 +13,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/name"
 	"github.com/hizo/hizo/cmd/hizo/internal/cli"
 	"github.com/hizo/hizo/cmd/hizo/internal/dotenv"
@@ -55,6 +56,10 @@ func (c *importCmd) planRewrite(p *importPlan, secret cli.SecretName, content se
 			p.s.Note("warning: %s keeps its value in the file, because it controls which code runs", v.Name)
 			continue
 		}
+		if v.Inherits {
+			return fmt.Errorf("line %d: %s depends on the environment, and a reference would always give its present "+
+				"value: remove the line during the import, or use single quotes if the $ is text", v.Line, v.Name)
+		}
 		reference := name.Scheme + secret.String() + "#" + v.Name
 		u, isURL := p.urls[v.Name]
 		if isURL {
@@ -91,6 +96,29 @@ func (c *importCmd) planRewrite(p *importPlan, secret cli.SecretName, content se
 		}
 		return nil
 	}})
+	return nil
+}
+
+// checkSameValues fails if storing content would change a field of the given version. Another file
+// may already refer to that field.
+func (p *importPlan) checkSameValues(secret cli.SecretName, version uint32, have []string, content secretfile.Secret) error {
+	both := slices.DeleteFunc(content.Names(), func(field string) bool { return !slices.Contains(have, field) })
+	if len(both) == 0 {
+		return nil
+	}
+	const next = "nothing was stored: import into another secret, or pass --replace"
+	stored, err := p.cl.Secrets().Reveal(p.s.Ctx, &hizov1.RevealRequest{
+		Vault: secret.Vault, Path: secret.Path, Version: version, Reason: "compare with a file for an import",
+	})
+	if err != nil {
+		return fmt.Errorf("%s already has %s, which can't be compared (%w); %s", secret, strings.Join(both, ", "), err, next)
+	}
+	defer wipeFields(stored.GetFields())
+	both = slices.DeleteFunc(both, func(f string) bool { return bytes.Equal(stored.GetFields()[f], content.Fields[f]) })
+	if len(both) > 0 {
+		return fmt.Errorf("%s has other values for %s, which another file may refer to; %s",
+			secret, strings.Join(both, ", "), next)
+	}
 	return nil
 }
 
