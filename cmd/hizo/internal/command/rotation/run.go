@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"iter"
+	"strings"
 	"time"
 
 	"github.com/hizo/hizo/api/client"
@@ -63,12 +64,34 @@ func (c *runCmd) Run(s *cli.Session, cl *client.Client) error {
 	default:
 		err = fmt.Errorf("rotation %d of %s is still in progress after %v and continues: `hizo rotation status %s` shows its state", attempt, c.Secret, c.WaitTimeout, c.Secret)
 	}
-	if c.Now && err == nil {
-		s.Note("rotation %d: the old value is revoked; sessions that are already open can continue", attempt)
-	} else if c.Now {
+	if c.Now && err != nil {
 		s.Note("warning: the old value may still be valid")
 	}
-	return showRotation(s, r, err)
+	if err := showRotation(s, r, err); err != nil || !c.Now {
+		return err
+	}
+	text, ok := revocation(r)
+	if text = fmt.Sprintf("rotation %d: %s", attempt, text); !ok {
+		return &cli.RotationFailedError{Text: text}
+	}
+	s.Note("%s", text)
+	return nil
+}
+
+// revocation says what a finished rotation did to the old value. It returns false if the value must
+// still be revoked at a server.
+func revocation(r *hizov1.Rotation) (string, bool) {
+	switch actions := r.GetOptions()["actions"]; {
+	case r.GetTarget() == "generated":
+		return "Hizo no longer serves the old value, but the target has no server to revoke it at: " +
+			"a service that checks it accepts it until that service loads the new one", true
+	case r.GetTarget() == "webhook" && strings.Trim(actions, ", ") != "" && !strings.Contains(actions, "retire"):
+		return "the new value is current, but the old one was not revoked, because option actions has no retire: " +
+			"revoke it at the service", false
+	case r.GetTarget() == "webhook", r.GetTarget() == "command":
+		return "the " + r.GetTarget() + " completed its retire step, but Hizo can't check that the old value is rejected", true
+	}
+	return "the old value is revoked; sessions that are already open can continue", true
 }
 
 // wait blocks until the rotation reaches the stage that --wait or --finished asks for. It reports
