@@ -3,6 +3,7 @@ package scan
 import (
 	"bytes"
 	"encoding/binary"
+	"errors"
 	"hash/crc32"
 	"slices"
 )
@@ -66,10 +67,27 @@ func (l *layer) decode() {
 			l.unread(l.inside, "tar", err)
 		}
 	}
+	l.decodeSmallWindowZlib()
 	l.decodeStreams()
 	l.drain()
 	if format := unsupportedByTail(start[:], l.buf, l.offset()); format != "" {
 		l.unread(l.inside, format, errUnsupported)
+	}
+}
+
+// decodeSmallWindowZlib reads a zlib stream whose window is less than 32 KiB, at the start of l only.
+// Text can start with such a header (RFC 1950, section 2.2), so an early error is not reported.
+func (l *layer) decodeSmallWindowZlib() {
+	b := l.peek(2)
+	if l.offset() > 0 || len(b) < 2 || b[0]&0x0f != 8 || b[0] >= 0x78 || b[1]&0x20 != 0 ||
+		binary.BigEndian.Uint16(b)%31 != 0 || !plausibleZlib(l) {
+		return
+	}
+	if err := readZlib(l, "zlib"); err != nil {
+		if l.offset() >= history || errors.Is(err, errLimit) {
+			l.unread(l.inside, "zlib", err)
+		}
+		l.rewind(0)
 	}
 }
 

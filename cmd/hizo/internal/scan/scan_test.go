@@ -352,6 +352,19 @@ func TestOnlySecretPartsMatch(t *testing.T) {
 	expect(t, scanBytes(t, s, []byte("/mnt/shared/checkpoints/llama-8b/run-two")), Result{})
 }
 
+func TestZlibWithSmallWindow(t *testing.T) {
+	file := compress(t, "zlib", []byte(strings.Repeat(token[:9]+" ", 50)+token))
+	want := scanBytes(t, scanner(t, token), file)
+	if len(want.Matches) != 1 || len(want.Matches[0].Inside) != 1 {
+		t.Fatalf("got %+v", want)
+	}
+	for _, header := range []string{"\x68\x81", "\x48\x89", "\x18\x95"} {
+		copy(file, header)
+		expect(t, scanBytes(t, scanner(t, token), file), want)
+		expect(t, scanBytes(t, scanner(t, token), []byte(header+strings.Repeat("plain text ", 50))), Result{})
+	}
+}
+
 func TestRedact(t *testing.T) {
 	got := scanner(t, token).Redact("out/" + token + "/" + hex.EncodeToString([]byte(token)) + ".log")
 	if want := "out/***/***.log"; got != want {
