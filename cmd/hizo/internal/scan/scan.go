@@ -93,6 +93,7 @@ func New(values []Value) (s *Scanner, skipped map[int]string) {
 }
 
 // Redact replaces every spelling of every searched value in a text, such as a path, with "***".
+// A match can be a fragment of a value, so all of each path component that it touches is hidden.
 func (s *Scanner) Redact(text string) string {
 	hidden := make([]bool, len(text))
 	s.matcher.find([]byte(text), 0, func(p *pattern, start int) {
@@ -100,6 +101,12 @@ func (s *Scanner) Redact(text string) string {
 			hidden[start+i] = true
 		}
 	})
+	for i := 1; i < len(text); i++ {
+		hidden[i] = hidden[i] || hidden[i-1] && text[i] != '/'
+	}
+	for i := len(text) - 2; i >= 0; i-- {
+		hidden[i] = hidden[i] || hidden[i+1] && text[i] != '/'
+	}
 	var out strings.Builder
 	for i := range len(text) {
 		if !hidden[i] {

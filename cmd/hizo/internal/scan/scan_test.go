@@ -366,8 +366,8 @@ func TestZlibWithSmallWindow(t *testing.T) {
 }
 
 func TestRedact(t *testing.T) {
-	got := scanner(t, token).Redact("out/" + token + "/" + hex.EncodeToString([]byte(token)) + ".log")
-	if want := "out/***/***.log"; got != want {
+	got := scanner(t, token).Redact("out/" + token + "/" + hex.EncodeToString([]byte(token)) + ".log/a-" + token[:len(token)-1] + "/b")
+	if want := "out/***/***/***/b"; got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}
 }

@@ -105,5 +105,9 @@ func (c *Cmd) show(s *cli.Session, report *leaks.Report) (err error) {
 		_, err = s.Stdout.Write(sarif)
 		return err
 	}
-	return os.WriteFile(c.SARIF, sarif, 0o644)
+	err = os.WriteFile(c.SARIF, sarif, 0o644)
+	if e, ok := errors.AsType[*fs.PathError](err); ok { // the path may contain a value
+		return fmt.Errorf("write the --sarif file: %w", e.Err)
+	}
+	return err
 }
