@@ -114,5 +114,10 @@ func mergeSettings(req *hizov1.SetRotationRequest, have *fsm.Rotation) (*hizov1.
 			}
 		}
 	}
+	// parseRotation would raise the deadline to the grace period, and the chosen one would be lost.
+	chosen := have.Deadline != max(defaultDeadline.Milliseconds(), have.Grace)
+	if d := out.GetDeadlineSeconds(); chosen && !named("deadline_seconds") && d != 0 && out.GetGraceSeconds() > d {
+		return nil, apierror.Invalid("grace", "the grace period is longer than the deadline: set --deadline too")
+	}
 	return out, nil
 }

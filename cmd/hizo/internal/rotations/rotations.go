@@ -27,6 +27,10 @@ func Start(
 		run = cl.Rotations().Reset
 	}
 	asked, err := run(s.Ctx, &hizov1.RunRotationRequest{Vault: secret.Vault, Path: secret.Path, Now: how.Now})
+	if how.Reset && before.GetStage() == "promoted" && client.IsReason(err, hizov1.ReasonConflict) {
+		return nil, fmt.Errorf("rotation %d is in its grace period, so a reset can't begin: `hizo rotation run %s --now` "+
+			"ends that period; if it then fails to log in, add --reset", before.GetAttempts(), secret)
+	}
 	if err != nil {
 		return nil, err
 	}
