@@ -112,7 +112,7 @@ show "hizo rotation run ml/hub --now"
 quietly hizo rotation run ml/hub --now
 grep '^rotation 1' "$files/last.out" | indent
 run hizo scan --vault ml/hub outputs
-ok "The token in the checkpoint is revoked, and jobs get the new one."
+ok "The token in the checkpoint is replaced, and jobs get the new one."
 cd "$here"
 
 step "Nothing that the cluster wrote holds the password"
