@@ -4,42 +4,59 @@ import (
 	"bufio"
 	"bytes"
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
+
+	"github.com/hizo/hizo/cmd/hizo/internal/git"
 )
 
 // Repository is a git repository. The git program reads it.
 type Repository struct {
 	dir     string
+	top     string // the directory that git's paths are relative to
 	gitDir  string
 	shallow bool
 }
 
 // OpenRepository returns the repository that dir belongs to.
-func OpenRepository(dir string) (*Repository, error) {
-	out, err := exec.Command("git", "-C", dir, "rev-parse", "--is-shallow-repository", "--git-common-dir").Output()
+func OpenRepository(ctx context.Context, dir string) (*Repository, error) {
+	ctx, cancel := context.WithTimeout(ctx, git.Timeout)
+	defer cancel()
+	out, err := git.Command(ctx, dir, "rev-parse", "--is-shallow-repository", "--git-common-dir",
+		"--show-cdup").Output()
 	if _, ok := errors.AsType[*exec.ExitError](err); ok { // its message quotes paths, which cannot be redacted yet
 		return nil, errors.New("git cannot open a repository in this directory: `git status` says why")
 	} else if err != nil {
 		return nil, fmt.Errorf("--staged and --history need git: %w", err)
 	}
-	shallow, gitDir, _ := strings.Cut(strings.TrimSpace(string(out)), "\n")
+	shallow, rest, _ := strings.Cut(strings.TrimSpace(string(out)), "\n")
+	gitDir, top, _ := strings.Cut(rest, "\n")
+	if !filepath.IsAbs(top) {
+		top = filepath.Join(dir, top)
+	}
 	if !filepath.IsAbs(gitDir) {
 		gitDir = filepath.Join(dir, gitDir)
 	}
-	return &Repository{dir: dir, gitDir: gitDir, shallow: shallow == "true"}, nil
+	return &Repository{dir: dir, top: top, gitDir: gitDir, shallow: shallow == "true"}, nil
+}
+
+// ignores reports whether .hizoignore excludes a file of the repository.
+func (x *Search) ignores(repo *Repository, at Place) bool {
+	return x.ignore.hasPath(filepath.Join(repo.top, at.Path))
 }
 
 // git runs git, and passes its output to read, which must consume all of it or fail.
 func (x *Search) git(repo *Repository, stdin string, read func(*bufio.Reader) error, args ...string) error {
-	cmd := exec.CommandContext(x.session.Ctx, "git", append([]string{"-C", repo.dir, "--no-replace-objects"}, args...)...)
+	cmd := git.Command(x.session.Ctx, repo.dir, args[0], args[1:]...)
 	var stderr bytes.Buffer
-	cmd.Stdin, cmd.Stderr, cmd.Env = strings.NewReader(stdin), &stderr, append(os.Environ(), "GIT_NO_LAZY_FETCH=1", "LC_ALL=C")
+	cmd.Stdin, cmd.Stderr = strings.NewReader(stdin), &stderr
 	out, err := cmd.StdoutPipe()
 	if err == nil {
 		err = cmd.Start()
@@ -86,7 +103,7 @@ func (x *Search) History(repo *Repository) {
 		x.fail(at, errors.New("partial clone: clone it without --filter"))
 	}
 	places, err := x.changes(repo, "log", "--all", "--reflog", "--reverse", "--date-order", "--root",
-		"--diff-merges=first-parent", "--no-show-signature", "--format=%H")
+		"--diff-merges=first-parent", "--format=%H")
 	if err = cmp.Or(err, x.objects(repo, places, "", "--batch-all-objects", "--unordered")); err != nil {
 		x.fail(at, err)
 	}
@@ -114,7 +131,7 @@ func (x *Search) changes(repo *Repository, args ...string) (map[string]Place, er
 				return err
 			}
 			at, id := Place{Commit: commit, Path: strings.TrimSuffix(file, "\x00")}, change[3]
-			if change[4] == "A" && !x.ignore.hasPath(at.Path) {
+			if change[4] == "A" && !x.ignores(repo, at) {
 				x.searchName(at, at.Path)
 			}
 			switch old, seen := places[id]; {
@@ -126,19 +143,22 @@ func (x *Search) changes(repo *Repository, args ...string) (map[string]Place, er
 					x.exclude(Place{Path: at.Path}, "submodule: scan it separately")
 				}
 				submodules[at.Path] = true
-			case !seen || x.ignore.hasPath(old.Path):
+			case !seen || x.ignores(repo, old):
 				places[id] = at
 			}
 		}
-	}, append(args, "--raw", "-z", "--no-abbrev", "--no-renames", "--no-relative", "--no-color", "--ignore-submodules=none")...)
+	}, append(args, "--raw", "-z", "--no-abbrev", "--no-renames", "--no-relative", "--ignore-submodules=none")...)
 }
 
 // shortID is the number of digits with which git objects are named.
 const shortID = 12
 
+var errMissing = errors.New("missing from the repository")
+
 // objects searches the objects with the given IDs, or those that the flags of git cat-file select.
 func (x *Search) objects(repo *Repository, places map[string]Place, ids string, flags ...string) error {
 	var wanted strings.Builder
+	unlisted := maps.Clone(places)
 	placeOf := func(id, kind string) Place {
 		if at, ok := places[id]; ok {
 			return at
@@ -146,12 +166,13 @@ func (x *Search) objects(repo *Repository, places map[string]Place, ids string, 
 		return Place{Commit: id[:min(len(id), shortID)], Path: "(" + kind + " object)"}
 	}
 	listErr := x.git(repo, ids, eachObject(func(_ *bufio.Reader, id, kind string, size int64) error {
+		delete(unlisted, id)
 		switch at := placeOf(id, kind); {
 		case kind == "tree": // changes has searched the names
-		case x.ignore.hasPath(at.Path):
+		case x.ignores(repo, at):
 			x.exclude(at, "in "+ignoreFile)
 		case kind == "missing":
-			x.fail(at, errors.New("missing from the repository"))
+			x.fail(at, errMissing)
 		case size > maxStream:
 			x.fail(at, errTooLarge)
 		default:
@@ -160,6 +181,11 @@ func (x *Search) objects(repo *Repository, places map[string]Place, ids string, 
 		}
 		return nil
 	}), append([]string{"cat-file", "--batch-check"}, flags...)...)
+	for _, at := range unlisted { // --batch-all-objects lists only what exists
+		if listErr == nil && !x.ignores(repo, at) {
+			x.fail(at, errMissing)
+		}
+	}
 	return cmp.Or(listErr, x.git(repo, wanted.String(), eachObject(func(r *bufio.Reader, id, kind string, size int64) error {
 		if kind == "missing" {
 			return errors.New("an object is missing: run `git fsck`")
