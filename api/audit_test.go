@@ -374,10 +374,10 @@ func TestRecordsNameTheirOwn(t *testing.T) {
 		c.User(user, "Auditor")
 	}
 	for _, policy := range []string{"one", "two"} {
-		if _, err := c.Engineer.Policies().GetPolicy(ctx,
-			&hizov1.GetPolicyRequest{Name: policy}); apitest.Reason(err) != hizov1.ReasonNotFound {
-			t.Fatal(err)
-		}
+		must(c.Engineer.Policies().PutPolicy(ctx, &hizov1.PutPolicyRequest{
+			Name: policy, Text: `forbid (principal == Hizo::User::"bob", action == Hizo::Action::"reveal", resource);`,
+		}))
+		must(c.Engineer.Policies().GetPolicy(ctx, &hizov1.GetPolicyRequest{Name: policy}))
 	}
 	for action, want := range map[string][]string{
 		"role.grant": {"user/carol", "user/bob"}, "policy.get": {"policy/two", "policy/one"},

@@ -204,9 +204,9 @@ func TestStatusOfATeam(t *testing.T) {
 		"something in another vault that is not shared. "
 	check := func(when string) {
 		for as, want := range map[*apitest.Session]string{
-			lena:   unshared + "a/db: The rotation is paused. [rotation pipeline vault] [] 0",
+			lena:   unshared + "a/db: The rotation is paused. [rotation pipeline vault secret] [] 0",
 			owner:  unshared + "[pipeline] [] 0",
-			writer: "[] [] 0",
+			writer: "[secret] [] 0",
 		} {
 			if got, _ := status(as); got != want {
 				t.Errorf("%s, %s sees %q, want %q", when, as.Principal, got, want)

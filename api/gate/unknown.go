@@ -20,8 +20,10 @@ var keepsNames = []policy.Action{
 	// These create the name.
 	policy.VaultCreate, policy.UserCreate, policy.PolicyPut, policy.IssuerPut, policy.SinkPut,
 	policy.ClusterJoinToken,
+	// These name a sink that is about to be created.
+	policy.SinkTry, policy.SinkConfirm, policy.SinkCancel,
 	// These take references from a job's configuration.
-	policy.Inject, policy.Open, policy.Lease, policy.Connect, policy.Consume,
+	policy.Inject, policy.Open, policy.Lease, policy.Connect, policy.Consume, policy.Watch,
 }
 
 // auditName returns the name under which a subject is recorded, and whether all that it names exists.

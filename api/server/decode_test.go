@@ -30,8 +30,12 @@ func repeat(path []protoreflect.FieldDescriptor, n int, json bool) []byte {
 		return []byte(`{"` + field.JSONName() + `":` + inner + `}`)
 	case json && field.IsMap():
 		var entries []string
+		value := `""`
+		if field.MapValue().Kind() == protoreflect.Int64Kind {
+			value = "0"
+		}
 		for i := range n {
-			entries = append(entries, `"`+strconv.Itoa(i)+`":""`)
+			entries = append(entries, `"`+strconv.Itoa(i)+`":`+value)
 		}
 		return []byte(`{"` + field.JSONName() + `":{` + strings.Join(entries, ",") + `}}`)
 	case json:

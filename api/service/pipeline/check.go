@@ -248,7 +248,9 @@ func (c *pipelineCheck) checkConnect(variable, text string) error {
 		out.Verdict, out.UntilUnix = verdictRotating, grant.RetiresUnix(c.Store, &rotation)
 	}
 	if u.Stored.Secret != "" {
-		c.markDue(out, ref.Vault, u.Stored.Secret, c.Store.SecretAge(ref.Vault, u.Stored.Secret).Fields)
+		if ref.Vault == c.run.Pipeline.Vault { // sharing an upstream does not share its secret's dates
+			c.markDue(out, ref.Vault, u.Stored.Secret, c.Store.SecretAge(ref.Vault, u.Stored.Secret).Fields)
+		}
 		c.brokered = append(c.brokered, name.Reference{
 			Resource: name.Resource{Vault: ref.Vault, Path: u.Stored.Secret},
 		})

@@ -450,12 +450,14 @@ func (s *Service) run(
 	if err != nil {
 		return nil, err
 	}
-	if t.Detail = detail; req.GetNow() {
+	t.Detail = detail
+	subjects := []gate.Subject{t}
+	if req.GetNow() { // skipping the configured grace period also needs the permission to configure it
 		t.Detail = strings.TrimSuffix("now: without a grace period; "+detail, "; ")
+		subjects = []gate.Subject{t, t}
+		subjects[1].Action = policy.RotationSet
 	}
-	res, err := s.gate.Do(ctx, &gate.Call{
-		Subjects: []gate.Subject{t}, Mutation: req, Body: body,
-	})
+	res, err := s.gate.Do(ctx, &gate.Call{Subjects: subjects, Mutation: req, Body: body})
 	if err != nil {
 		return nil, err
 	}

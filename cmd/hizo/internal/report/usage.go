@@ -53,8 +53,9 @@ func (c *collector) usage() {
 		"Each time that a person revealed or compared a value in the period, newest first. "+
 			"`hizo audit prove RECORD` proves that a record is in the log.")
 	denials := c.section("denials", "Denials", "resource principal action count first last",
-		"Denied requests in the period that name the vault or something in it. Failed logins, and floods of "+
-			"requests that were only counted, name no vault: see `hizo audit search --decision denied`.")
+		"Denied requests in the period for the vault, its secrets, pipelines and lease roles. For those about "+
+			"workloads, bindings, keys and roles, for failed logins, and for floods that were only counted, "+
+			"see `hizo audit search --decision denied`.")
 	released, denied := tally{}, tally{}
 	visit := func(r *hizov1.AuditRecord) {
 		switch {
@@ -103,7 +104,9 @@ func (c *collector) usage() {
 func (c *collector) addUnused(s *Section, released tally) {
 	used, before := map[string]bool{}, len(s.Rows)
 	for k := range released {
-		used[k.resource] = true
+		if k.action != "lease" && k.action != "open" { // a lease role or pipeline can have a secret's name
+			used[k.resource] = true
+		}
 	}
 	for _, secret := range c.secrets {
 		if name := c.Vault + "/" + secret.GetPath(); !used[name] {
