@@ -34,11 +34,11 @@ def rows(port, user, password):
     """Raises when PostgreSQL refuses; its message holds no password."""
     query = "SELECT sepal_length, sepal_width, petal_length, petal_width, class FROM iris ORDER BY id"
     # SIGHUP reaches the whole process group. It is for this job, so psql starts with it blocked.
-    signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGHUP])
+    blocked = signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGHUP])
     done = subprocess.run(
         ["psql", "-XAtq", "-F", ",", "-p", port, "-d", "iris", "-U", user, "-c", query],
         env={**os.environ, "PGPASSWORD": password}, capture_output=True, text=True, start_new_session=True)
-    signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGHUP])
+    signal.pthread_sigmask(signal.SIG_SETMASK, blocked)
     if done.returncode != 0:
         raise RuntimeError(done.stderr.strip())
     lines = [line.split(",") for line in done.stdout.splitlines()]

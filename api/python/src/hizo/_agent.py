@@ -105,12 +105,16 @@ class Run(Agent):
         )
 
     def variables(self, files: bool = False) -> dict[str, Secret]:
-        """With files, includes the values that the run delivers in files and templates."""
+        """With files, includes the values that the run delivers in files and templates, and the parts of composed ones."""
         # Nested runs override variables. An empty text stands for a literal value or a path, which must stay.
         inherited = self._path == os.environ.get("HIZO_AGENT")
         overrides = dict(parse_qsl(os.environ.get("HIZO_RUN_OVERRIDES", "") if inherited else "", keep_blank_values=True))
         variables = [{"name": name, "text": text} for name, text in overrides.items() if text]
         values = self.request("POST", "/v1/resolve", {"inherit": True, "files": files, "variables": variables})["values"]
+        if files:
+            parts = [part for value in values for part in value.get("parts", ()) if not part.get("brokered")]
+            parts = [part for part in parts if not part.get("text", "").endswith("#username") or len(part["value"]) >= 16]
+            values += [part | {"name": f"part {number}"} for number, part in enumerate(parts)]
         return self._with_encrypted(_variables([value for value in values if overrides.get(value["name"]) != ""]))
 
 

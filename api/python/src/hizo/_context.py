@@ -91,6 +91,9 @@ def check_run(socket: str, given: Callable[[str], str]) -> None:
     if not same:
         message = "the enclosing `hizo run` uses another cluster than this process names"
         raise Invalid("INVALID", message, "check HIZO_CONTEXT, HIZO_ADDRS, HIZO_CACERT and .hizo.yaml")
+    if name and name != described["context"]:
+        message = f"the enclosing `hizo run` does not use the login of the context {name}"
+        raise Invalid("INVALID", message, "unset HIZO_CONTEXT, or pass that context to `hizo run`")
 
 
 def token_file_for(cacert: str) -> str:

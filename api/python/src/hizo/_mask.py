@@ -30,6 +30,10 @@ _AGENT_TIMEOUT = 3  # seconds
 # What a terminal layout puts inside a value: color codes, white space and the borders of boxes.
 _LAYOUT = re.compile(r"(?:\x1b\[[0-?]*[ -/]*[@-~]|[\s\u2500-\u257f])+")
 _SECRET_KEY = re.compile("pass|pwd|secret|token|key|credential|auth(?!_(uri|provider))|sig", re.IGNORECASE)
+_PUBLIC_KEY = re.compile(  # publicName in cmd/hizo/internal/mask
+    r"(?i)(^|[_.-])(type|kind|(host|user|db)?name|host|server|port|user|database|"
+    r"schema|engine|region|bucket|project|account|email|domain|id|ur[il]|endpoint|scopes?|version|sslmode)$"
+)
 _URL_PASSWORD = re.compile(r"://[^\s/:@]*:([^\s/]+)@|://([^\s/:@]{16,})@")
 _PARAMETER = re.compile(r"([\w.-]+)=([^\s&;]+)")
 
@@ -43,18 +47,19 @@ def _parts(text: str) -> Iterator[str]:
     yield from (form for part in found for form in (part, unquote(part)))
     if text.lstrip().startswith(("{", "[")):
         with contextlib.suppress(ValueError, RecursionError):
-            yield from _json_parts(json.loads(text), secret=False)
+            yield from _json_parts(json.loads(text))
 
 
-def _json_parts(node: object, secret: bool) -> Iterator[str]:
+def _json_parts(node: object, name: str = "") -> Iterator[str]:
     if isinstance(node, dict):
         for key, child in node.items():
-            yield from _json_parts(child, bool(_SECRET_KEY.search(key)) and not key.endswith(("_uri", "_url")))
+            yield from _json_parts(child, key)
     elif isinstance(node, list):
         for child in node:
-            yield from _json_parts(child, secret)
+            yield from _json_parts(child, name)
     elif isinstance(node, str):
-        yield from list(_parts(node))[0 if secret else 1 :]
+        named = _SECRET_KEY.search(name) and not name.endswith(("_uri", "_url"))
+        yield from list(_parts(node))[0 if named or (len(node) >= 8 and not _PUBLIC_KEY.search(name)) else 1 :]
 
 
 def _spellings(text: str) -> Iterator[str]:

@@ -197,6 +197,36 @@ def test_commands_do_not_use_the_saved_login_of_another_identity(cluster, job, t
     assert "user/admin" in run(HIZO, "whoami", env=saved)
 
 
+def test_the_context_of_a_run_is_that_of_its_children(cluster, job, secret, tmp_path):
+    saved, user = {"XDG_CONFIG_HOME": str(tmp_path)}, unique("dave")
+    cluster.hizo(f"user create {user} --password-stdin", "a long password")
+    cluster.hizo(f"pipeline allow {job.pipeline} user/{user}")
+    flags = ["--addrs", cluster.admin_env["HIZO_ADDRS"], "--cacert", cluster.admin_env["HIZO_CACERT"], "--password-stdin"]
+    password = Path(cluster.admin_env["HIZO_TOKEN_FILE"]).with_name("admin.password").read_text()
+    run(HIZO, "login", *flags, "--context", "first", "--user", "admin", stdin=password, env=saved)
+    run(HIZO, "login", *flags, "--context", "second", "--user", user, stdin="a long password", env=saved)
+    outer = [HIZO, "run", "--context", "second", "--pipeline", job.pipeline, "--"]
+    assert f"user/{user}" in run(*outer, HIZO, "whoami", env=saved)
+    python = [sys.executable, "-c", f"import hizo; hizo.get('{secret}#password')"]
+    for command in [HIZO, "run", "--", "true"], python:
+        run(*outer, *command, env=saved)
+        with pytest.raises(AssertionError, match="does not use the login"):
+            run(*outer, "env", "HIZO_CONTEXT=first", *command, env=saved)
+
+
+def test_a_template_directory_warns_of_references_in_other_formats(job, secret, tmp_path):
+    (tmp_path / "train.gin").write_text(f'password = "hizo://{secret}#password"')
+    (tmp_path / "notes.txt").write_text("no reference")
+    output = run("sh", "-c", f"{HIZO} run --template DIR={tmp_path} -- true 2>&1", env=job.direct())
+    assert "train.gin are not resolved" in output
+    assert "notes.txt" not in output
+
+
+def test_a_nested_run_keeps_the_mask_in_python(job):
+    nested = [HIZO, "run", "--mask", "--", HIZO, "run", "--pristine", "--"]
+    assert run(*nested, "/bin/sh", "-c", "echo $HIZO_MASK $HIZO_MASK_VARIABLES", env=job.direct()) == "1 password username"
+
+
 def test_a_run_with_its_own_login_hides_an_inherited_agent(job):
     show = [HIZO, "run", "--no-socket", "--", "sh", "-c", 'echo "$HIZO_AGENT,$HIZO_NO_SAVED_LOGIN"']
     first, second = (run(*show, env=job.direct() | {"HIZO_AGENT": "/run/other.sock"}) for _ in range(2))
@@ -208,6 +238,7 @@ def test_a_run_with_its_own_login_hides_an_inherited_agent(job):
 def test_mask_covers_log_files(cluster, tmp_path, socket):
     secret = unique("ml/mask")
     cluster.put(secret, var="var-one", fil="fil-one", tpl="tpl-one", LR="0.001", PASSWORD="3.14159")
+    cluster.put(secret, part="part-one", username="train", doc='{"value": "json-one"}')
     job = cluster.job(secret)
     (tmp_path / "t.json").write_text(f'"hizo://{secret}#tpl"')
     (tmp_path / "env").write_text("".join(f"{n}=hizo://{secret}#{n}\n" for n in ("var", "LR", "PASSWORD")) + "A_KEY=lit-one")
@@ -216,10 +247,14 @@ def test_mask_covers_log_files(cluster, tmp_path, socket):
         logging.basicConfig(filename="log", format="%(message)s")
         logging.error(",".join(os.environ[name] for name in ("var", "A_KEY", "PASSWORD", "LR")))
         logging.error(",".join(open(os.environ[name]).read() for name in ("FIL", "TPL")))
+        logging.error("training,part-one,json-one")
+        print("training")
     """
     flags = f"--mask --no-pipeline --env-file=env --secret-file=FIL=hizo://{secret}#fil --template=TPL=t.json".split()
-    run(HIZO, "run", *flags, *socket, "--", sys.executable, "-c", code, env=job.direct(), cwd=tmp_path)
-    variables, files = (tmp_path / "log").read_text().splitlines()
+    flags += ["-e", f"URL=db://{{hizo://{secret}#username}}/{{hizo://{secret}#part}}", "-e", f"DOC=hizo://{secret}#doc"]
+    assert run(HIZO, "run", *flags, *socket, "--", sys.executable, "-c", code, env=job.direct(), cwd=tmp_path) == "training"
+    variables, files, parts = (tmp_path / "log").read_text().splitlines()
+    assert socket or parts == "training,****,****"
     assert variables == "****,****,****,0.001"
     assert socket or files == '****,"****"'
 

@@ -9,7 +9,7 @@ import (
 )
 
 // CheckCluster returns an error if the flags, the environment or the project file name another
-// cluster than that of the enclosing run. The default context names none.
+// cluster than that of the enclosing run, or another context. The default context names none.
 func CheckCluster(s *cli.Session, advice string) error {
 	outer, ok := EnclosingCluster()
 	if !ok {
@@ -34,6 +34,9 @@ func CheckCluster(s *cli.Session, advice string) error {
 	}
 	if !same {
 		return errors.New("the enclosing `hizo run` uses another cluster than this command names: " + advice)
+	}
+	if flags.Context != "" && flags.Context != outer.Context {
+		return errors.New("the enclosing `hizo run` does not use the login of the context " + flags.Context + ": " + advice)
 	}
 	return nil
 }

@@ -74,6 +74,8 @@ type Cluster struct {
 	CA    string   `json:"ca"` // PEM
 	// Project is the cluster in the run's project file, which the run has used or overridden.
 	Project string `json:"project"`
+	// Context is the context that the run names, or whose login it uses.
+	Context string `json:"context"`
 }
 
 // Describe records the run's cluster.

@@ -50,7 +50,7 @@ func TestAllCredentialVariablesAreListed(t *testing.T) {
 	harmless = append(harmless, "COLUMNS", "TERM", "NO_COLOR", "HIZO_CONTEXT", "HIZO_PIPELINE")
 	// `hizo run` sets these variables for its command. HIZO_AGENT is runsocket.Variable.
 	harmless = append(harmless, "Variable", "NoSavedLoginVariable", "cli.NoSavedLoginVariable", "overridesVariable",
-		"HIZO_MASK_VARIABLES")
+		"HIZO_MASK", "HIZO_MASK_VARIABLES")
 	// The import commands use these variables to read from Vault. They are not Hizo credentials.
 	harmless = append(harmless, `BAO_"+key`, `VAULT_"+key`)
 	read := regexp.MustCompile(`(?:os\.Getenv|os\.LookupEnv)\(([^)]*)\)|env:"([^"]*)"`)

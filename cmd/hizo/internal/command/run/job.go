@@ -143,6 +143,8 @@ func (j *runJob) Command(set *values.Set) (child.Command, error) {
 	if j.tracker != nil && j.tracker.masks != nil {
 		j.tracker.addLiterals(j.vars, cmd.Env)
 		cmd.Masks = j.tracker.masks
+	}
+	if cmd.Masks != nil || os.Getenv("HIZO_MASK") == "1" { // an enclosing run can have --mask
 		cmd.Env = j.withPythonMask(cmd.Env, set)
 	}
 	return cmd, nil

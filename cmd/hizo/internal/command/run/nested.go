@@ -112,7 +112,10 @@ func (k *jobSocket) describeCluster() error {
 			k.job.inherit(key, value)
 		}
 	}
-	cluster := runsocket.Cluster{Addrs: cfg.Addrs, CA: string(cfg.CA)}
+	cluster := runsocket.Cluster{Addrs: cfg.Addrs, CA: string(cfg.CA), Context: flags.Context}
+	if chosen, _ := k.session.Select(); chosen.Context != nil && !k.cmd.hasLogin(k.session) {
+		cluster.Context = chosen.Context.Name
+	}
 	if p, _ := contexts.FindProject(); p != nil {
 		cluster.Project = p.Cluster
 	}

@@ -37,6 +37,9 @@ type jobSocket struct {
 // starts the helper process, which gets ready while the values are fetched.
 func (c *Cmd) openSocket(s *cli.Session, job *runJob, source *values.Cluster) *jobSocket {
 	k := &jobSocket{cmd: c, session: s, job: job}
+	if s.Flags.Context != "" { // otherwise, commands would use the login of the default context
+		job.inherit("HIZO_CONTEXT", s.Flags.Context)
+	}
 	if c.hasLogin(s) {
 		job.inherit(cli.NoSavedLoginVariable, rand.Text())
 		job.inherit(runsocket.Variable, "") // an inherited agent has another identity

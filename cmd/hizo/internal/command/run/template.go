@@ -1,6 +1,7 @@
 package run
 
 import (
+	"bytes"
 	"cmp"
 	"errors"
 	"fmt"
@@ -39,6 +40,7 @@ type templates struct {
 	files map[string]*configfile.File // by absolute path
 	uses  []configfile.Use            // of all files
 	names map[string]string           // name in the values.Set, by reference or ciphertext
+	other []string                    // files of unknown formats in a directory, which have references
 	own   map[string]bool             // names in the values.Set that are not variables of the command
 
 	written map[string]os.FileInfo // the copies as update left them, by the original's absolute path
@@ -127,6 +129,11 @@ func (t *templates) readDir(path, abs string, parents []os.FileInfo) error {
 			err = t.readDir(path, abs, append(parents, info))
 		} else if info.Mode().IsRegular() && configfile.FormatOf(path) != "" {
 			err = t.readFile(path, abs, false)
+		} else if info.Mode().IsRegular() && filepath.Ext(path) != ".md" {
+			content, _ := cli.ReadFile(path, varfile.MaxFile) // a file that is too large is not configuration
+			if bytes.Contains(content, []byte("hizo://")) || bytes.Contains(content, []byte("hizo:v1:")) {
+				t.other = append(t.other, path)
+			}
 		}
 		if err != nil {
 			return err
@@ -248,6 +255,9 @@ func (j *runJob) placeTemplates(note func(format string, args ...any)) error {
 			!slices.ContainsFunc(passed, func(p string) bool { return contains(p, g.abs) || contains(g.abs, p) }) {
 			note("warning: no argument names %s, so the command may read the original: pass its path (for Hydra, --config-path DIR), or use --template NAME=%[1]s and read the path from $NAME", g.path)
 		}
+	}
+	for _, path := range t.other {
+		note("warning: the references in %s are not resolved, because it is not a YAML, JSON, TOML or INI file", path)
 	}
 	if len(passed) > 0 && t.hydra && t.hydraSaves {
 		note("warning: Hydra saves its configuration, with the secrets, in .hydra/config.yaml: pass hydra.output_subdir=null")

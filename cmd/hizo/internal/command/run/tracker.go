@@ -56,9 +56,15 @@ func (m *tracker) add(source string, all ...values.Value) {
 		return
 	}
 	var secrets [][]byte
-	for _, v := range (&values.Set{Values: all}).WithParts() {
-		if !v.Brokered && !mask.IsSetting(v.Name, v.Bytes.Reveal()) {
-			secrets = append(secrets, v.Bytes.Reveal())
+	for _, whole := range all {
+		// The user name of a split URL is often an ordinary word, unless it is a token.
+		parts := slices.DeleteFunc(slices.Clone(whole.Parts), func(v values.Value) bool {
+			return strings.HasSuffix(v.Text, "#username") && v.Bytes.Len() < 16
+		})
+		for _, v := range append(parts, whole) {
+			if !v.Brokered && !mask.IsSetting(v.Name, v.Bytes.Reveal()) {
+				secrets = append(secrets, v.Bytes.Reveal())
+			}
 		}
 	}
 	for _, b := range m.masks.Put(source, secrets...) {
