@@ -3,6 +3,7 @@ package chaos
 import (
 	"bytes"
 	"context"
+	"errors"
 	"os"
 	"path/filepath"
 	"strings"
@@ -196,7 +197,9 @@ func (l *testbed) followerAsked() {
 		ctx, cancel := context.WithTimeout(l.t.Context(), time.Second)
 		defer cancel()
 		_, err = one.Secrets().Put(ctx, &hizov1.PutRequest{Vault: "ml", Path: "x", Fields: map[string][]byte{"f": nil}})
-		if ctx.Err() != nil && !client.IsReason(err, hizov1.ReasonNotLeader) {
+		// An attempt can report the deadline before the context's timer has fired.
+		_, late := errors.AsType[*client.UnknownOutcomeError](err)
+		if (late || ctx.Err() != nil) && !client.IsReason(err, hizov1.ReasonNotLeader) {
 			return err
 		}
 		return nil

@@ -1,6 +1,7 @@
 package chaos
 
 import (
+	"errors"
 	"os"
 	"path/filepath"
 	"slices"
@@ -28,7 +29,15 @@ func TestRestore_Slow(t *testing.T) {
 	if err != nil || len(files) != 1 {
 		t.Fatalf("backups: %q, %v", files, err)
 	}
+	covered := func() string { return strings.Split(l.must("", "audit", "checkpoint"), "\n")[1] }
+	before := covered()
 	l.must("too late", "secret", "put", "ml/late", "f=-")
+	l.await("a checkpoint covers more than the backup's own record", func() error {
+		if covered() == before {
+			return errors.New("no new checkpoint")
+		}
+		return nil
+	})
 	l.must("", "audit", "checkpoint", "-o", l.path("checkpoint"))
 	verified := l.must("", "backup", "verify", files[0], "--trust", l.path("trust"), "--checkpoint",
 		l.path("checkpoint"))

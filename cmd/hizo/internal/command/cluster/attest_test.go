@@ -93,7 +93,7 @@ func TestAttest(t *testing.T) {
 		var records []fsm.AuditRecord
 		for r, err := range store.AuditRecords(before, store.AuditSize()) {
 			check(err)
-			if r.Action == "cluster.attest" && r.Resource == "node/"+step.node {
+			if r.Action == "cluster.attest" && r.Resource == "node/"+strings.Replace(step.node, "n9", "?", 1) {
 				records = append(records, r)
 			}
 		}
