@@ -33,7 +33,7 @@ func ReadIgnore() (ignore Ignore, _ error) {
 			continue
 		}
 		if _, err := path.Match(line, ""); err != nil || line[0] == '!' || strings.Contains(line, "**") {
-			return nil, fmt.Errorf("%s:%d: write a reference, or a pattern such as data/*.db without ** and !", ignoreFile, i+1)
+			return nil, fmt.Errorf("%s:%d: write a reference, or a pattern such as data/*.db; ** and ! are not supported", ignoreFile, i+1)
 		}
 		ignore = append(ignore, line)
 	}

@@ -20,7 +20,7 @@ var headings = strings.NewReplacer("_days", " (days)", "_", " ")
 // page builds HTML. Package html/template would add to the size and start-up time of every command.
 type page struct{ bytes.Buffer }
 
-// printf writes trusted markup. It escapes every argument, so the only verb to use is %s.
+// printf writes trusted markup. It escapes every argument, so the only verb to use is %v.
 func (p *page) printf(markup string, args ...any) {
 	for i, arg := range args {
 		args[i] = html.EscapeString(cli.Printable(fmt.Sprint(arg)))
@@ -35,32 +35,32 @@ func (r *Report) HTML() ([]byte, error) {
 <meta http-equiv="Content-Security-Policy" content="default-src 'none'; style-src 'unsafe-inline'">
 <meta name="viewport" content="width=device-width, initial-scale=1"><title>Audit report: %s</title>`, r.Vault)
 	p.WriteString("<style>\n" + style + "</style></head><body>\n")
-	p.printf(`<h1>Audit report: vault %s</h1><dl><div><dt>Period (UTC)</dt><dd>%s</dd></div>
+	p.printf(`<h1>Audit report: vault %v</h1><dl><div><dt>Period (UTC)</dt><dd>%v</dd></div>
 <div><dt>Cluster</dt><dd>%s</dd></div><div><dt>Created</dt><dd>%s by %s</dd></div></dl>`,
 		r.Vault, r.period(), r.Cluster, formatTime(r.Created), r.By)
 	p.printf(`<table class="overview"><thead><tr><th>Section<th>Data<th>Exceptions<th>Summary</thead><tbody>`)
 	for _, s := range r.Sections {
-		p.printf(`<tr><td><a href="#%s">%s</a><td><span class="%s">%s</span>`, s.ID, s.Title, s.Status, s.Status)
+		p.printf(`<tr><td><a href="#%v">%v</a><td><span class="%v">%v</span>`, s.ID, s.Title, s.Status, s.Status)
 		if s.Exceptions() > 0 {
-			p.printf(`<td class="exception">%s`, s.ExceptionsText())
+			p.printf(`<td class="exception">%v`, s.ExceptionsText())
 		} else {
-			p.printf(`<td>%s`, s.ExceptionsText())
+			p.printf(`<td>%v`, s.ExceptionsText())
 		}
-		p.printf(`<td>%s`, s.Summary)
+		p.printf(`<td>%v`, s.Summary)
 	}
 	p.printf(`</tbody></table><p class="about">This report states facts and is not an assessment. It contains no
 secret values, and it is not signed. Permissions, ages and seals are those of today, not of the period.</p>`)
 	for _, s := range r.Sections {
-		p.printf(`<section id="%s"><h2>%s</h2>`, s.ID, s.Title)
+		p.printf(`<section id="%v"><h2>%v</h2>`, s.ID, s.Title)
 		for _, gap := range s.Gaps {
-			p.printf(`<p class="gap"><b>This section is %s:</b> %s</p>`, s.Status, gap)
+			p.printf(`<p class="gap"><b>This section is %v:</b> %v</p>`, s.Status, gap)
 		}
 		if s.Status != Unavailable {
-			p.printf(`<p>%s</p>`, s.Summary)
+			p.printf(`<p>%v</p>`, s.Summary)
 		}
 		p.printf(`<p class="about">`)
 		for i, text := range strings.Split(s.About, "`") {
-			p.printf([]string{`%s`, `<code>%s</code>`}[i%2], text)
+			p.printf([]string{`%v`, `<code>%v</code>`}[i%2], text)
 		}
 		p.printf(`</p>`)
 		p.chart(s.chart)
@@ -80,7 +80,7 @@ func (p *page) chart(c chart) {
 	if most == 0 {
 		return
 	}
-	p.printf(`<figure><figcaption>%s</figcaption><svg role="img" aria-label="%s" viewBox="0 0 720 %s">`,
+	p.printf(`<figure><figcaption>%v</figcaption><svg role="img" aria-label="%v" viewBox="0 0 720 %v">`,
 		c.title, c.title, len(c.bars)*rowHeight)
 	for i, b := range c.bars {
 		label := []rune(b.label)
@@ -88,8 +88,8 @@ func (p *page) chart(c chart) {
 			label = append([]rune("…"), label[len(label)-maxLabel+1:]...)
 		}
 		y, width := i*rowHeight, (b.value*barWidth+most-1)/most
-		p.printf(`<text x="%s" y="%s" text-anchor="end">%s</text>`, labelWidth-8, y+15, string(label))
-		p.printf(`<rect x="%s" y="%s" width="%s" height="15" rx="2"/><text x="%s" y="%s">%s</text>`,
+		p.printf(`<text x="%v" y="%v" text-anchor="end">%v</text>`, labelWidth-8, y+15, string(label))
+		p.printf(`<rect x="%v" y="%v" width="%v" height="15" rx="2"/><text x="%v" y="%v">%v</text>`,
 			labelWidth, y+3, width, labelWidth+width+6, y+15, b.value)
 	}
 	p.printf(`</svg></figure>`)
@@ -105,13 +105,13 @@ func (p *page) table(s *Section) {
 	})
 	p.printf(`<table><thead><tr>`)
 	for _, c := range columns {
-		p.printf(`<th class="%s">%s`, c, headings.Replace(c))
+		p.printf(`<th class="%v">%v`, c, headings.Replace(c))
 	}
 	p.printf(`</thead><tbody>`)
 	for _, row := range s.Rows {
 		p.WriteString("\n<tr>")
 		for _, c := range columns {
-			p.printf(`<td class="%s">%s`, c, row.text(c))
+			p.printf(`<td class="%v">%v`, c, row.text(c))
 		}
 	}
 	p.printf(`</tbody></table>`)

@@ -171,6 +171,7 @@ func (c columnChunk) searchPage(l *layer, t *thriftReader, search func(io.Reader
 	page := &io.LimitedReader{R: t.buffer, N: size - levels}
 	what, err := "Parquet", error(nil)
 	switch e := format.Encoding(encoding); e {
+	//nolint:staticcheck // files still use the deprecated encoding
 	case format.PlainDictionary, format.RLEDictionary: // only indexes into the dictionary page
 	case format.Plain, format.DeltaLengthByteArray: // Each value is contiguous.
 		if page.N > 0 {
