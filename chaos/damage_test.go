@@ -2,6 +2,7 @@ package chaos
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -24,6 +25,9 @@ func TestDamage_Slow(t *testing.T) {
 	l.fillUntilSnapshot()
 	l.must("the value", "secret", "put", "ml/marker-in-the-log", "f=-")
 	_, others := l.leader()
+	if others[0].name == "n1" { // the first node has never joined, so it has no join token
+		slices.Reverse(others)
+	}
 	n := others[0]
 	l.await(n.name+" has the marker in its log", func() error {
 		return within(read(t, n.path("data", "raft.journal"))+read(t, n.path("data", "raft.db")), "marker-in-the-log")
@@ -121,14 +125,15 @@ func TestDamage_Slow(t *testing.T) {
 				remove(l.t, n.path("data", entry.Name()))
 			}
 		}
-		if n.name == "n1" {
-			write(l.t, n.path("config.yaml"),
-				read(l.t, n.path("config.yaml"))+"join: {token_file: "+n.path("join-token")+"}\n", 0o600)
-			// The node tries to join again with its original join token, although its key still
-			// belongs to a cluster member.
-		} else {
-			n.failsToStart("was a voter", "hizo cluster remove "+n.name)
-		}
+		// The node tries to join again with its original join token, although its key still belongs
+		// to a cluster member. It explains the rejection, and waits for another token.
+		before := len(n.log())
+		n.start()
+		l.await(n.name+" explains the rejection", func() error {
+			said := n.log()[before:]
+			return errors.Join(within(said, "was a voter"), within(said, "hizo cluster remove "+n.name))
+		})
+		n.end(syscall.SIGTERM)
 		l.rejected(l.hizo("", "cluster", "join-token", "--node", n.name, "--fingerprint", n.identity()), 2,
 			"is a member", "hizo cluster remove "+n.name)
 		l.must("", "cluster", "remove", "--yes", n.name)
