@@ -145,6 +145,11 @@ func runHelpExamples(t *testing.T, run func(r *reader, line string)) {
 			defer chip.Close()
 			defer r.cluster.Stop(node)
 			r.cluster.Join(node)
+			// Until then, the node may not know that the leader is approved, and rejects its calls.
+			r.cluster.Await("the new node to apply the log up to its own admission", func() bool {
+				_, ok := node.Store().Member(node.ID)
+				return ok
+			})
 		}
 		r.prepare("before '" + e.command + "'")
 		for _, line := range e.lines {
