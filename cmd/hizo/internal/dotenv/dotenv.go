@@ -41,7 +41,8 @@ type Variable struct {
 	// Literal is like Value, except that each nonempty expansion of another variable is replaced by
 	// a NUL byte. So it contains only the text that the file's author wrote in this assignment.
 	Literal string
-	// Inherits reports whether the value depends on the environment, even on a variable that is not set.
+	// Inherits reports whether the value depends on the environment, directly or through an earlier
+	// line, even on a variable that is not set.
 	Inherits bool
 	// Err is set if the value requires a variable that is missing, as in ${NAME:?}.
 	Err error
@@ -107,7 +108,9 @@ func Parse(text string, env map[string]string, resolve func(Variable) (string, e
 	case resolve == nil:
 		resolve = func(v Variable) (string, error) { return v.Value, v.Err }
 	}
-	p := &parser{line: 1, env: env, set: map[string]string{}, places: map[warning][]string{}}
+	p := &parser{
+		line: 1, env: env, set: map[string]string{}, inherits: map[string]bool{}, places: map[warning][]string{},
+	}
 	if strings.HasPrefix(text, "\ufeff") || strings.Contains(text, "\r") {
 		p.file.Warnings = []string{string(warnWindows)}
 	}
@@ -131,7 +134,7 @@ func Parse(text string, env map[string]string, resolve func(Variable) (string, e
 		if err != nil {
 			return File{}, fmt.Errorf("line %d: %w", p.v.Line, err)
 		}
-		p.set[p.v.Name] = value
+		p.set[p.v.Name], p.inherits[p.v.Name] = value, p.v.Inherits
 		if p.file.Variables = append(p.file.Variables, p.v); len(p.file.Variables) > MaxVariables {
 			return File{}, &Error{Line: p.v.Line, Reason: fmt.Sprintf("more than %d variables", MaxVariables)}
 		}
@@ -190,6 +193,7 @@ type parser struct {
 	size     int    // length of the whole input
 	line     int
 	env, set map[string]string // variables of the environment, and of the lines so far
+	inherits map[string]bool   // Variable.Inherits of the lines so far
 	file     File
 	warned   []warning
 	places   map[warning][]string

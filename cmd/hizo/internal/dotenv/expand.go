@@ -32,6 +32,7 @@ func (p *parser) lookup(name string) (string, bool) {
 		p.v.Inherits = p.v.Inherits || name != ""
 		return outer, inherited
 	}
+	p.v.Inherits = p.v.Inherits || p.inherits[name]
 	if inherited && outer != value {
 		p.warn(warnShadow)
 	}
