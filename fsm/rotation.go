@@ -405,7 +405,7 @@ func (b *RotationRun) apply(t *tx) outcome {
 	r := *have
 	r.RetryAt = 0 // a manual run skips the backoff
 	if head := find[Secret](t, ObjSecret(b.Vault, b.Path)); b.Now && head != nil {
-		t.put(objExposure(b.Vault, b.Path), &exposure{Through: head.Current})
+		t.put(objExposure(b.Vault, b.Path), &exposure{Through: head.Current, Joined: r.Attempt.Version})
 	}
 	number := r.Number
 	if !r.inProgress() || b.Now && !r.Attempt.Pending() {
@@ -684,6 +684,9 @@ func (t *tx) endAttempt(r *Rotation, state RotationState, detail string) {
 		v.Destroyed = true
 		t.put(object, &v)
 		t.dropData(r.Vault, r.Path, head.Pending)
+		if e := find[exposure](t, objExposure(r.Vault, r.Path)); e.skipsGrace(r) && e.Joined == a.Version {
+			r.Requested = true
+		}
 	}
 	head.Pending, head.Rotating, head.Changed = 0, false, t.index
 	t.putSecret(&head)

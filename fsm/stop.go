@@ -14,6 +14,9 @@ type PrincipalStop struct {
 type exposure struct {
 	Through   uint32 // versions up to and including this one are exposed
 	Principal string // the principal that PrincipalStop disabled most recently; empty after RotationRun.Now
+	// Joined is the new version of the attempt that was in progress when the exposure was recorded,
+	// or 0. If that attempt is abandoned, one more begins.
+	Joined uint32
 }
 
 func objExposure(vault, path string) string { return "exposure/" + vault + "/" + path }
@@ -89,7 +92,7 @@ func (b *PrincipalStop) apply(t *tx) outcome {
 		// value.
 		e := find[exposure](t, name)
 		if !again || !e.skipsGrace(&r) || e.Principal != principal {
-			t.put(name, &exposure{Through: head.Current, Principal: principal})
+			t.put(name, &exposure{Through: head.Current, Principal: principal, Joined: r.Attempt.Version})
 			// Request a new rotation. That is unnecessary if a running rotation already has a
 			// pending new value, because the principal cannot have read that value.
 			r.Requested = r.Requested || !r.Attempt.Pending()

@@ -69,3 +69,38 @@ func TestRunNowEndsEveryValueThatMayHaveLeaked(t *testing.T) {
 	promote()
 	finish()
 }
+
+// The attempt that an emergency joins may fail for a cause that has since been removed.
+func TestEmergencyOutlivesTheAttemptThatItJoined(t *testing.T) {
+	for name, emergency := range map[string]fsm.Body{
+		"run --now": &fsm.RotationRun{Vault: "ml", Path: "db", Now: true},
+		"stop": &fsm.PrincipalStop{
+			Disable: fsm.PrincipalDisable{Principal: "workload/ml/thief", Disabled: true},
+			Rotate:  []fsm.RotationRun{{Vault: "ml", Path: "db"}},
+		},
+	} {
+		for _, manual := range []bool{false, true} {
+			w := newRotated(t, nil)
+			begin := func(version uint32) {
+				c := w.stage(version)
+				c.Body.(*fsm.RotationBegin).Old = 1
+				w.ok(c)
+			}
+			abandon := func() (retried bool) {
+				w.ok(w.fail(fsm.RotationStaged, true), w.advance(fsm.RotationAbandoning, fsm.RotationAbandoned))
+				return w.rotation().Requested
+			}
+			w.ok(w.do(&fsm.WorkloadPut{Workload: fsm.Workload{Name: "ml/thief"}}))
+			if manual {
+				w.ok(w.do(&fsm.RotationRun{Vault: "ml", Path: "db"}))
+			}
+			begin(2)
+			if w.ok(w.do(emergency)); !abandon() {
+				t.Errorf("%s, manual attempt %t: nothing replaces the exposed value", name, manual)
+			}
+			if begin(3); abandon() {
+				t.Errorf("%s, manual attempt %t: a permanent error is retried without end", name, manual)
+			}
+		}
+	}
+}

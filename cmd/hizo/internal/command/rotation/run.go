@@ -51,7 +51,7 @@ func (c *runCmd) Run(s *cli.Session, cl *client.Client) error {
 	attempt := asked.GetAttempt()
 	var r *hizov1.Rotation
 	if err == nil {
-		r, err = c.wait(s, next, attempt)
+		r, attempt, err = c.wait(s, next, attempt)
 	}
 	switch _, ended := errors.AsType[*cli.RotationFailedError](err); {
 	case err == nil, ended:
@@ -95,17 +95,26 @@ func revocation(r *hizov1.Rotation) (string, bool) {
 }
 
 // wait blocks until the rotation reaches the stage that --wait or --finished asks for. It reports
-// each step on standard error.
+// each step on standard error. It also returns the number of the last attempt that it waited for.
 func (c *runCmd) wait(
 	s *cli.Session, next func() (*hizov1.FollowRotationResponse, error, bool), attempt uint32,
-) (*hizov1.Rotation, error) {
+) (*hizov1.Rotation, uint32, error) {
 	state, failure := "", ""
 	for {
 		news, err, _ := next()
 		if err != nil {
-			return nil, err
+			return nil, attempt, err
 		}
 		r := news.GetRotation()
+		// If --now joined an attempt that was then abandoned, the cluster begins another one.
+		for _, a := range news.GetHistory().GetAttempts() {
+			if c.Now && a.GetNumber() == attempt && a.GetOutcome() == "abandoned" &&
+				(r.GetStage() == "requested" || r.GetAttempts() > attempt) {
+				s.Note("rotation %d was abandoned, and another one follows: %s", attempt, a.GetDetail())
+				attempt, state, failure = attempt+1, "", ""
+				break
+			}
+		}
 		underWay := r.GetVersion() != 0 && r.GetAttempts() == attempt
 		if now := r.GetStage(); underWay && now != state {
 			s.Note("rotation %d: %s", attempt, now)
@@ -116,10 +125,10 @@ func (c *runCmd) wait(
 			failure = now
 		}
 		if underWay && !c.Finished && (r.GetStage() == "promoted" || r.GetStage() == "retiring") {
-			return r, nil
+			return r, attempt, nil
 		}
 		if !underWay && r.GetAttempts() >= attempt {
-			return r, c.outcome(news.GetHistory(), attempt)
+			return r, attempt, c.outcome(news.GetHistory(), attempt)
 		}
 	}
 }
