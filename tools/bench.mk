@@ -42,6 +42,11 @@ bench-starts: hizo hizod bench-tool $(VAULT) $(HIZOD_BEFORE) $(HIZO_BEFORE) ## C
 	@tools/install-deps.sh --require softhsm2
 	$(TOOLS)/bench starts $(HIZOD_BEFORE:%=-before %) $(HIZO_BEFORE:%=-before-hizo %) $(VAULT:%=-vault %) -out build/bench/starts.md $(ARGS)
 
+bench-last-use: hizod bench-tool ## Measure the leader's CPU time per job start, and how much of it tracks last use (2 minutes)
+	@tools/install-deps.sh --require softhsm2
+	$(TOOLS)/bench starts -only cpu $(ARGS)
+	$(GO) test ./fsm -run '^$$' -bench LastUse -benchtime 10s
+
 bench-throughput: hizod bench-tool $(TOOLS)/etcd $(HIZOD_BEFORE) ## Compare the speed with etcd, and write build/bench/throughput.md; BEFORE=COMMIT adds that commit, ARGS='-bao PATH' adds OpenBao or Vault
 	@tools/install-deps.sh --require softhsm2
 	$(TOOLS)/bench throughput $(HIZOD_BEFORE:%=-before %) -http-cost -etcd $(TOOLS)/etcd -out build/bench/throughput.md $(ARGS)

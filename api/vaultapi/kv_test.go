@@ -21,7 +21,7 @@ func TestKV(t *testing.T) {
 		"list":   testList,
 		"mounts": testMounts, "permissions": testPermissions, "bad input": testBadInput, "metadata": testMetadata,
 		"capabilities": testCapabilities, "missing": testOnlySecretsAreMissing, "other mounts": testOtherMounts,
-		"settings": testSettingsAreReadBack, "ambiguous": testAmbiguousPaths,
+		"settings": testSettingsAreReadBack, "ambiguous": testAmbiguousPaths, "expired": testExpiredFieldIsRead,
 	} {
 		t.Run(name, func(t *testing.T) {
 			alice.t = t
@@ -29,6 +29,18 @@ func TestKV(t *testing.T) {
 		})
 	}
 	fsmtest.Check(t, c.Leader().Store())
+}
+
+func testExpiredFieldIsRead(t *testing.T, c *apitest.Cluster, alice caller) {
+	secrets := c.Engineer.Secrets()
+	must(secrets.Put(t.Context(), &hizov1.PutRequest{
+		Vault: "ml", Path: "expired", Fields: map[string][]byte{"key": []byte("value")}, ExpiresUnix: 1,
+	}))
+	versions := must(secrets.Versions(t.Context(), &hizov1.VersionsRequest{Vault: "ml", Path: "expired"}))
+	if due := versions.GetSummary().GetDue(); due != "expired" {
+		t.Fatalf("the secret's state is %q", due)
+	}
+	alice.want("GET ml/data/expired", 200, `"data":{"data":{"key":"value"}`, `"deletion_time":"","destroyed":false`)
 }
 
 func testValues(t *testing.T, c *apitest.Cluster, alice caller) {
