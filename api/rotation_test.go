@@ -256,6 +256,36 @@ func TestRotateNow(t *testing.T) {
 	}
 }
 
+// No role has rotation.run without rotation.set, so the test reads the decisions from the audit log.
+func TestRotateNowNeedsRotationSet(t *testing.T) {
+	t.Parallel()
+	rotations := rotate.New(rotate.Config{Targets: map[string]target.Target{"generated": generated.New()}})
+	opts := alone(api.Limits{})
+	opts.Configure = func(conf *api.Config) { conf.Rotations = rotations }
+	c, ctx := apitest.Start(t, opts), t.Context()
+	c.Vault("ml")
+	c.Put("ml", "db", "password", "first")
+	must(c.Engineer.Rotations().Set(ctx, &hizov1.SetRotationRequest{
+		Vault: "ml", Path: "db", Target: "generated", Options: map[string]string{"field": "password"}, EverySeconds: 3600,
+	}))
+	for _, tt := range []struct {
+		user string
+		now  bool
+		want string
+	}{{"anna", false, "rotation.run"}, {"bert", true, "rotation.run rotation.set"}} {
+		user := c.User(tt.user, "SecurityEngineer")
+		must(user.Rotations().Run(ctx, &hizov1.RunRotationRequest{Vault: "ml", Path: "db", Now: tt.now}))
+		var authorized []string
+		for _, r := range must(c.Engineer.Audit().Search(ctx,
+			&hizov1.SearchRequest{Principal: user.Principal, Resource: "ml/db", Decision: "allowed"})).GetRecords() {
+			authorized = append(authorized, r.GetAction())
+		}
+		if slices.Sort(authorized); strings.Join(authorized, " ") != tt.want {
+			t.Errorf("now=%t is authorized as %q, want %q", tt.now, authorized, tt.want)
+		}
+	}
+}
+
 func TestSetChangesOnlyNamedSettings(t *testing.T) {
 	t.Parallel()
 	rotations := rotate.New(rotate.Config{Targets: map[string]target.Target{"redis": redis.New()}})

@@ -2,6 +2,7 @@ package api_test
 
 import (
 	"slices"
+	"strings"
 	"testing"
 
 	"github.com/hizo/hizo/api/apitest"
@@ -63,6 +64,35 @@ func TestOverviewShowsOnlyListableSecrets(t *testing.T) {
 		}
 		if err != nil || !slices.Equal(got, want) {
 			t.Errorf("%q, %v, want %q", got, err, want)
+		}
+	}
+}
+
+func TestSharedUpstreamHidesTheDatesOfItsSecret(t *testing.T) {
+	t.Parallel()
+	c, ctx := apitest.StartAny(t, apitest.Options{}), t.Context()
+	leads := map[string]*apitest.Session{"a": c.Team("a", "anna"), "b": c.Engineer}
+	c.Vault("b")
+	must(c.Engineer.Secrets().Put(ctx, &hizov1.PutRequest{
+		Vault: "b", Path: "db", ExpiresUnix: 1,
+		Fields: map[string][]byte{"username": []byte("app"), "password": []byte("value")},
+	}))
+	must(c.Engineer.Upstreams().PutUpstream(ctx, &hizov1.PutUpstreamRequest{
+		Vault: "b", Name: "db", Kind: "postgresql", Secret: "b/db",
+		Options: map[string]string{"host": "db.example", "database": "x"},
+	}))
+	c.Share("hizo-connect://b/db", "a")
+	for vault, want := range map[string]string{"a": "", "b": "expired"} {
+		c.Workload(vault+"/job", "")
+		pipelines := leads[vault].Pipelines()
+		must(pipelines.CreatePipeline(ctx,
+			&hizov1.CreatePipelineRequest{Vault: vault, Name: "job", Identities: []string{vault + "/job"}}))
+		must(pipelines.SetVariables(ctx, &hizov1.SetVariablesRequest{
+			Vault: vault, Name: "job", Set: []*hizov1.PipelineVariable{{Name: "DB", Reference: "hizo-connect://b/db"}},
+		}))
+		got := must(pipelines.Check(ctx, &hizov1.CheckPipelineRequest{Vault: vault, Name: "job"})).GetVariables()[0]
+		if got.GetVerdict() != "gets" || got.GetDue() != want || want == "" && strings.Contains(got.GetWhy(), "expire") {
+			t.Errorf("vault %s: got %v, want due %q", vault, got, want)
 		}
 	}
 }
