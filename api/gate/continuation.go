@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/hizo/hizo/crypto/keyring"
 )
@@ -48,4 +49,62 @@ func (g *Gate) Continue(ctx context.Context, c Call, request proto.Message, cont
 		return nil, err
 	}
 	return res, nil
+}
+
+// ListRequest is the request for one page of a list that is audited only once.
+type ListRequest interface {
+	proto.Message
+	GetAfter() string
+	GetContinuation() []byte
+}
+
+// ReadPage is like Read, for one page of a list. If the request has a valid continuation from
+// Result.PageContinuation, an earlier page has been audited, so only a denial is audited. Nothing
+// is committed then, so `collect` must use Result.Now instead of Result.Time.
+//
+// Do not use ReadPage for calls that return secret values.
+func ReadPage[T any](
+	ctx context.Context, g *Gate, c *Call, req ListRequest, collect func(res *Result) (T, error),
+) (T, error) {
+	if len(req.GetContinuation()) == 0 {
+		return Read(ctx, g, c, collect)
+	}
+	page := *c
+	page.Prepare = func(a *Attempt) error {
+		want, err := continuationOf(a.View, a.Caller.TokenHash, requestAfter(req, req.GetAfter()))
+		page.AuditDenialsOnly = err == nil && hmac.Equal(want, req.GetContinuation())
+		if err != nil || c.Prepare == nil {
+			return err
+		}
+		return c.Prepare(a)
+	}
+	return Read(ctx, g, &page, func(res *Result) (none T, _ error) {
+		if page.AuditDenialsOnly { // no commit has confirmed the leadership and the token's validity
+			if err := g.node.VerifyLeader(ctx); err != nil {
+				return none, err
+			}
+			if _, err := g.Recheck(ctx, res, c); err != nil {
+				return none, err
+			}
+		}
+		return collect(res)
+	})
+}
+
+// PageContinuation returns the continuation for the page after the cursor `next`, or nil if `next`
+// is empty.
+func (res *Result) PageContinuation(req ListRequest, next string) ([]byte, error) {
+	if next == "" {
+		return nil, nil
+	}
+	return res.Continuation(requestAfter(req, next))
+}
+
+// requestAfter returns a copy of the request with the given cursor and no continuation.
+func requestAfter(req ListRequest, after string) proto.Message {
+	m := proto.Clone(req).ProtoReflect()
+	fields := m.Descriptor().Fields()
+	m.Set(fields.ByName("after"), protoreflect.ValueOfString(after))
+	m.Clear(fields.ByName("continuation"))
+	return m.Interface()
 }

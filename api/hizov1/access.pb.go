@@ -34,7 +34,9 @@ type WhoCanRequest struct {
 	DraftText string `protobuf:"bytes,4,opt,name=draft_text,json=draftText,proto3" json:"draft_text,omitempty"` // Cedar text of a draft policy to evaluate; it is not stored
 	// pagination cursor for VAULT/: the `next` field of the previous response; empty or unset for the
 	// first page
-	After         *string `protobuf:"bytes,5,opt,name=after,proto3,oneof" json:"after,omitempty"`
+	After *string `protobuf:"bytes,5,opt,name=after,proto3,oneof" json:"after,omitempty"`
+	// The `continuation` field of the previous response. With it, this page adds no audit record.
+	Continuation  []byte `protobuf:"bytes,6,opt,name=continuation,proto3" json:"continuation,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -104,13 +106,21 @@ func (x *WhoCanRequest) GetAfter() string {
 	return ""
 }
 
+func (x *WhoCanRequest) GetContinuation() []byte {
+	if x != nil {
+		return x.Continuation
+	}
+	return nil
+}
+
 type WhoCanResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// at most 1000 access paths, sorted by principal; paths that the draft policy changes come first
 	Paths         []*AccessPath            `protobuf:"bytes,1,rep,name=paths,proto3" json:"paths,omitempty"`
-	Omitted       uint32                   `protobuf:"varint,2,opt,name=omitted,proto3" json:"omitted,omitempty"` // number of paths omitted
-	Secrets       []*WhoCanResponse_Secret `protobuf:"bytes,3,rep,name=secrets,proto3" json:"secrets,omitempty"`  // set instead of `paths` if the resource is VAULT/
-	Next          string                   `protobuf:"bytes,4,opt,name=next,proto3" json:"next,omitempty"`        // cursor of the next page; empty on the last page
+	Omitted       uint32                   `protobuf:"varint,2,opt,name=omitted,proto3" json:"omitted,omitempty"`                // number of paths omitted
+	Secrets       []*WhoCanResponse_Secret `protobuf:"bytes,3,rep,name=secrets,proto3" json:"secrets,omitempty"`                 // set instead of `paths` if the resource is VAULT/
+	Next          string                   `protobuf:"bytes,4,opt,name=next,proto3" json:"next,omitempty"`                       // cursor of the next page; empty on the last page
+	Continuation  []byte                   `protobuf:"bytes,5,opt,name=continuation,proto3,oneof" json:"continuation,omitempty"` // send this in the request for the next page
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -171,6 +181,13 @@ func (x *WhoCanResponse) GetNext() string {
 		return x.Next
 	}
 	return ""
+}
+
+func (x *WhoCanResponse) GetContinuation() []byte {
+	if x != nil {
+		return x.Continuation
+	}
+	return nil
 }
 
 // AccessPath is one way in which a principal can access a value.
@@ -812,7 +829,7 @@ var File_hizov1_access_proto protoreflect.FileDescriptor
 
 const file_hizov1_access_proto_rawDesc = "" +
 	"\n" +
-	"\x13hizov1/access.proto\x12\ahizo.v1\"\xa6\x01\n" +
+	"\x13hizov1/access.proto\x12\ahizo.v1\"\xca\x01\n" +
 	"\rWhoCanRequest\x12\x1a\n" +
 	"\bresource\x18\x01 \x01(\tR\bresource\x12\x16\n" +
 	"\x06action\x18\x02 \x01(\tR\x06action\x12\x1d\n" +
@@ -820,17 +837,20 @@ const file_hizov1_access_proto_rawDesc = "" +
 	"draft_name\x18\x03 \x01(\tR\tdraftName\x12\x1d\n" +
 	"\n" +
 	"draft_text\x18\x04 \x01(\tR\tdraftText\x12\x19\n" +
-	"\x05after\x18\x05 \x01(\tH\x00R\x05after\x88\x01\x01B\b\n" +
-	"\x06_after\"\x86\x02\n" +
+	"\x05after\x18\x05 \x01(\tH\x00R\x05after\x88\x01\x01\x12\"\n" +
+	"\fcontinuation\x18\x06 \x01(\fR\fcontinuationB\b\n" +
+	"\x06_after\"\xc0\x02\n" +
 	"\x0eWhoCanResponse\x12)\n" +
 	"\x05paths\x18\x01 \x03(\v2\x13.hizo.v1.AccessPathR\x05paths\x12\x18\n" +
 	"\aomitted\x18\x02 \x01(\rR\aomitted\x128\n" +
 	"\asecrets\x18\x03 \x03(\v2\x1e.hizo.v1.WhoCanResponse.SecretR\asecrets\x12\x12\n" +
-	"\x04next\x18\x04 \x01(\tR\x04next\x1aa\n" +
+	"\x04next\x18\x04 \x01(\tR\x04next\x12'\n" +
+	"\fcontinuation\x18\x05 \x01(\fH\x00R\fcontinuation\x88\x01\x01\x1aa\n" +
 	"\x06Secret\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12)\n" +
 	"\x05paths\x18\x02 \x03(\v2\x13.hizo.v1.AccessPathR\x05paths\x12\x18\n" +
-	"\aomitted\x18\x03 \x01(\rR\aomitted\"\x86\x02\n" +
+	"\aomitted\x18\x03 \x01(\rR\aomittedB\x0f\n" +
+	"\r_continuation\"\x86\x02\n" +
 	"\n" +
 	"AccessPath\x12\x1c\n" +
 	"\tprincipal\x18\x01 \x01(\tR\tprincipal\x12\x16\n" +
@@ -929,6 +949,7 @@ func file_hizov1_access_proto_init() {
 		return
 	}
 	file_hizov1_access_proto_msgTypes[0].OneofWrappers = []any{}
+	file_hizov1_access_proto_msgTypes[1].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

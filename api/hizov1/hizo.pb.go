@@ -2755,12 +2755,14 @@ func (x *ListInjectableResponse) GetNext() string {
 }
 
 type ListSecretsRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"` // Required.
-	Prefix        string                 `protobuf:"bytes,2,opt,name=prefix,proto3" json:"prefix,omitempty"`
-	After         string                 `protobuf:"bytes,3,opt,name=after,proto3" json:"after,omitempty"`   // continue after this path
-	Limit         uint32                 `protobuf:"varint,4,opt,name=limit,proto3" json:"limit,omitempty"`  // maximum number of results; 0 means 1000, which is also the upper limit
-	Reason        string                 `protobuf:"bytes,5,opt,name=reason,proto3" json:"reason,omitempty"` // the caller's justification; stored encrypted in the audit record
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Vault  string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"` // Required.
+	Prefix string                 `protobuf:"bytes,2,opt,name=prefix,proto3" json:"prefix,omitempty"`
+	After  string                 `protobuf:"bytes,3,opt,name=after,proto3" json:"after,omitempty"`   // continue after this path
+	Limit  uint32                 `protobuf:"varint,4,opt,name=limit,proto3" json:"limit,omitempty"`  // maximum number of results; 0 means 1000, which is also the upper limit
+	Reason string                 `protobuf:"bytes,5,opt,name=reason,proto3" json:"reason,omitempty"` // the caller's justification; stored encrypted in the audit record
+	// The `continuation` field of the previous response. With it, this page adds no audit record.
+	Continuation  []byte `protobuf:"bytes,6,opt,name=continuation,proto3" json:"continuation,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2830,11 +2832,19 @@ func (x *ListSecretsRequest) GetReason() string {
 	return ""
 }
 
+func (x *ListSecretsRequest) GetContinuation() []byte {
+	if x != nil {
+		return x.Continuation
+	}
+	return nil
+}
+
 type ListSecretsResponse struct {
 	state         protoimpl.MessageState      `protogen:"open.v1"`
 	Items         []*ListSecretsResponse_Item `protobuf:"bytes,1,rep,name=items,proto3" json:"items,omitempty"`
 	More          bool                        `protobuf:"varint,2,opt,name=more,proto3" json:"more,omitempty"`
 	MaxAgeSeconds int64                       `protobuf:"varint,3,opt,name=max_age_seconds,json=maxAgeSeconds,proto3" json:"max_age_seconds,omitempty"` // the vault's maximum age; 0 if it has none
+	Continuation  []byte                      `protobuf:"bytes,4,opt,name=continuation,proto3,oneof" json:"continuation,omitempty"`                     // send this in the request for the next page
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2888,6 +2898,13 @@ func (x *ListSecretsResponse) GetMaxAgeSeconds() int64 {
 		return x.MaxAgeSeconds
 	}
 	return 0
+}
+
+func (x *ListSecretsResponse) GetContinuation() []byte {
+	if x != nil {
+		return x.Continuation
+	}
+	return nil
 }
 
 type VersionsRequest struct {
@@ -10119,17 +10136,19 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\x06Secret\x12\x14\n" +
 	"\x05vault\x18\x01 \x01(\tR\x05vault\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x12\x18\n" +
-	"\aversion\x18\x03 \x01(\rR\aversion\"\x86\x01\n" +
+	"\aversion\x18\x03 \x01(\rR\aversion\"\xaa\x01\n" +
 	"\x12ListSecretsRequest\x12\x14\n" +
 	"\x05vault\x18\x01 \x01(\tR\x05vault\x12\x16\n" +
 	"\x06prefix\x18\x02 \x01(\tR\x06prefix\x12\x14\n" +
 	"\x05after\x18\x03 \x01(\tR\x05after\x12\x14\n" +
 	"\x05limit\x18\x04 \x01(\rR\x05limit\x12\x16\n" +
-	"\x06reason\x18\x05 \x01(\tR\x06reason\"\xbb\x03\n" +
+	"\x06reason\x18\x05 \x01(\tR\x06reason\x12\"\n" +
+	"\fcontinuation\x18\x06 \x01(\fR\fcontinuation\"\xf5\x03\n" +
 	"\x13ListSecretsResponse\x127\n" +
 	"\x05items\x18\x01 \x03(\v2!.hizo.v1.ListSecretsResponse.ItemR\x05items\x12\x12\n" +
 	"\x04more\x18\x02 \x01(\bR\x04more\x12&\n" +
-	"\x0fmax_age_seconds\x18\x03 \x01(\x03R\rmaxAgeSeconds\x1a\xae\x02\n" +
+	"\x0fmax_age_seconds\x18\x03 \x01(\x03R\rmaxAgeSeconds\x12'\n" +
+	"\fcontinuation\x18\x04 \x01(\fH\x00R\fcontinuation\x88\x01\x01\x1a\xae\x02\n" +
 	"\x04Item\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x18\n" +
 	"\acurrent\x18\x02 \x01(\rR\acurrent\x12!\n" +
@@ -10141,7 +10160,8 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\fexpires_unix\x18\b \x01(\x03R\vexpiresUnix\x12\x10\n" +
 	"\x03due\x18\t \x01(\tR\x03due\x12\x16\n" +
 	"\x06unused\x18\n" +
-	" \x01(\bR\x06unused\"`\n" +
+	" \x01(\bR\x06unusedB\x0f\n" +
+	"\r_continuation\"`\n" +
 	"\x0fVersionsRequest\x12\x14\n" +
 	"\x05vault\x18\x01 \x01(\tR\x05vault\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x12#\n" +
@@ -11152,6 +11172,7 @@ func file_hizov1_hizo_proto_init() {
 		(*StartRequest_Certificate)(nil),
 		(*StartRequest_Spiffe)(nil),
 	}
+	file_hizov1_hizo_proto_msgTypes[41].OneofWrappers = []any{}
 	file_hizov1_hizo_proto_msgTypes[48].OneofWrappers = []any{}
 	file_hizov1_hizo_proto_msgTypes[54].OneofWrappers = []any{}
 	file_hizov1_hizo_proto_msgTypes[62].OneofWrappers = []any{}

@@ -416,7 +416,9 @@ type ListRotationsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Vault string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"` // empty means all vaults
 	// pagination cursor: the `next` field of the previous response; empty or unset for the first page
-	After         *string `protobuf:"bytes,2,opt,name=after,proto3,oneof" json:"after,omitempty"`
+	After *string `protobuf:"bytes,2,opt,name=after,proto3,oneof" json:"after,omitempty"`
+	// The `continuation` field of the previous response. With it, this page adds no audit record.
+	Continuation  []byte `protobuf:"bytes,3,opt,name=continuation,proto3" json:"continuation,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -465,10 +467,18 @@ func (x *ListRotationsRequest) GetAfter() string {
 	return ""
 }
 
+func (x *ListRotationsRequest) GetContinuation() []byte {
+	if x != nil {
+		return x.Continuation
+	}
+	return nil
+}
+
 type ListRotationsResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Rotations     []*Rotation            `protobuf:"bytes,1,rep,name=rotations,proto3" json:"rotations,omitempty"`
-	Next          string                 `protobuf:"bytes,2,opt,name=next,proto3" json:"next,omitempty"` // cursor of the next page; empty on the last page
+	Next          string                 `protobuf:"bytes,2,opt,name=next,proto3" json:"next,omitempty"`                       // cursor of the next page; empty on the last page
+	Continuation  []byte                 `protobuf:"bytes,3,opt,name=continuation,proto3,oneof" json:"continuation,omitempty"` // send this in the request for the next page
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -515,6 +525,13 @@ func (x *ListRotationsResponse) GetNext() string {
 		return x.Next
 	}
 	return ""
+}
+
+func (x *ListRotationsResponse) GetContinuation() []byte {
+	if x != nil {
+		return x.Continuation
+	}
+	return nil
 }
 
 type DeleteRotationRequest struct {
@@ -1544,14 +1561,17 @@ const file_hizov1_rotation_proto_rawDesc = "" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12\x18\n" +
 	"\aversion\x18\x03 \x01(\rR\aversion\x12\x1b\n" +
 	"\tseen_unix\x18\x04 \x01(\x03R\bseenUnix\x12\x14\n" +
-	"\x05stale\x18\x05 \x01(\bR\x05stale\"Q\n" +
+	"\x05stale\x18\x05 \x01(\bR\x05stale\"u\n" +
 	"\x14ListRotationsRequest\x12\x14\n" +
 	"\x05vault\x18\x01 \x01(\tR\x05vault\x12\x19\n" +
-	"\x05after\x18\x02 \x01(\tH\x00R\x05after\x88\x01\x01B\b\n" +
-	"\x06_after\"\\\n" +
+	"\x05after\x18\x02 \x01(\tH\x00R\x05after\x88\x01\x01\x12\"\n" +
+	"\fcontinuation\x18\x03 \x01(\fR\fcontinuationB\b\n" +
+	"\x06_after\"\x96\x01\n" +
 	"\x15ListRotationsResponse\x12/\n" +
 	"\trotations\x18\x01 \x03(\v2\x11.hizo.v1.RotationR\trotations\x12\x12\n" +
-	"\x04next\x18\x02 \x01(\tR\x04next\"W\n" +
+	"\x04next\x18\x02 \x01(\tR\x04next\x12'\n" +
+	"\fcontinuation\x18\x03 \x01(\fH\x00R\fcontinuation\x88\x01\x01B\x0f\n" +
+	"\r_continuation\"W\n" +
 	"\x15DeleteRotationRequest\x12\x14\n" +
 	"\x05vault\x18\x01 \x01(\tR\x05vault\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x12\x14\n" +
@@ -1737,6 +1757,7 @@ func file_hizov1_rotation_proto_init() {
 		return
 	}
 	file_hizov1_rotation_proto_msgTypes[5].OneofWrappers = []any{}
+	file_hizov1_rotation_proto_msgTypes[6].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

@@ -56,7 +56,7 @@ func (s *Service) Who(ctx context.Context, req *hizov1.WhoCanRequest) (*hizov1.W
 	if req.GetDraftName()+req.GetDraftText() != "" { // policies are cluster-wide
 		call.Subjects[0].Resource = policy.System()
 	}
-	return gate.Read(ctx, s.gate, call, func(res *gate.Result) (*hizov1.WhoCanResponse, error) {
+	return gate.ReadPage(ctx, s.gate, call, req, func(res *gate.Result) (*hizov1.WhoCanResponse, error) {
 		a, err := s.gate.Recheck(ctx, res, call)
 		if err != nil {
 			return nil, err
@@ -118,7 +118,8 @@ func (s *Service) Who(ctx context.Context, req *hizov1.WhoCanRequest) (*hizov1.W
 			}
 			out.Secrets, last = append(out.Secrets, item), secret.Path
 		}
-		return out, nil
+		out.Continuation, err = res.PageContinuation(req, out.Next)
+		return out, err
 	})
 }
 

@@ -7,7 +7,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"iter"
 	"maps"
 	"slices"
 	"strings"
@@ -387,13 +386,23 @@ func serverMayHave(store *fsm.Store, r *fsm.Rotation) (versions []uint32) {
 
 // List lists the rotations of a vault, or of all vaults of the caller.
 func (s *Service) List(ctx context.Context, req *hizov1.ListRotationsRequest) (*hizov1.ListRotationsResponse, error) {
-	return request.ListInVaults(ctx, s.gate, policy.RotationList, req.GetVault(), req.GetAfter(),
-		(*fsm.Store).RotationsAfter, func(res *gate.Result, list iter.Seq2[string, fsm.Rotation]) *hizov1.ListRotationsResponse {
-			items, next := request.FillPage(s.limits.NewPage(s.limits.ListPage), list,
-				func(r fsm.Rotation) *hizov1.Rotation { return s.describe(res.Store, &r) })
-			noteOmitted(ctx, items...)
-			return &hizov1.ListRotationsResponse{Rotations: items, Next: next}
-		})
+	t, err := request.OnVaults(policy.RotationList, req.GetVault())
+	if err != nil {
+		return nil, err
+	}
+	call := &gate.Call{Subjects: []gate.Subject{t}}
+	return gate.ReadPage(ctx, s.gate, call, req, func(res *gate.Result) (*hizov1.ListRotationsResponse, error) {
+		vaults, err := res.Vaults(policy.RotationList, req.GetVault())
+		if err != nil {
+			return nil, err
+		}
+		items, next := request.FillPage(s.limits.NewPage(s.limits.ListPage),
+			gate.InVaults(vaults, req.GetAfter(), res.Store.RotationsAfter),
+			func(r fsm.Rotation) *hizov1.Rotation { return s.describe(res.Store, &r) })
+		noteOmitted(ctx, items...)
+		continuation, err := res.PageContinuation(req, next)
+		return &hizov1.ListRotationsResponse{Rotations: items, Next: next, Continuation: continuation}, err
+	})
 }
 
 // Get returns one rotation. If the request's `after` field holds a revision, Get first waits

@@ -262,17 +262,18 @@ func (s *Service) List(ctx context.Context, req *hizov1.ListSecretsRequest) (*hi
 		a.Subjects[0], only, err = grant.OnSecretList(a, vault, req.GetPrefix())
 		return err
 	}}
-	return gate.Read(ctx, s.gate, call, func(res *gate.Result) (*hizov1.ListSecretsResponse, error) {
+	return gate.ReadPage(ctx, s.gate, call, req, func(res *gate.Result) (*hizov1.ListSecretsResponse, error) {
 		if _, ok := res.Store.Vault(vault); !ok {
 			return nil, apierror.New(hizov1.ReasonNotFound)
 		}
-		found := findSecrets(res.Store, req, only, limit+1)
+		found, now := findSecrets(res.Store, req, only, limit+1), res.Now
 		list := request.SortedAfter(found, req.GetAfter(), func(sec fsm.Secret) string { return sec.Path })
 		items, next := request.FillPage(s.limits.NewPage(limit), list,
-			func(sec fsm.Secret) *hizov1.ListSecretsResponse_Item { return summarize(res.Store, sec, res.Time) })
+			func(sec fsm.Secret) *hizov1.ListSecretsResponse_Item { return summarize(res.Store, sec, now) })
+		continuation, err := res.PageContinuation(req, next)
 		return &hizov1.ListSecretsResponse{
-			Items: items, More: next != "", MaxAgeSeconds: res.Store.MaxAge(vault) / 1000,
-		}, nil
+			Items: items, More: next != "", MaxAgeSeconds: res.Store.MaxAge(vault) / 1000, Continuation: continuation,
+		}, err
 	})
 }
 

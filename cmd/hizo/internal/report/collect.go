@@ -46,7 +46,8 @@ type collector struct {
 	fromLog []*Section    // the sections that were filled from audit records
 }
 
-// Collect makes a report, using only paginated calls. It fails if the caller cannot list the vault's
+// Collect makes a report. Only the first page of each list is audited, so the number of audit
+// records does not depend on the vault's size. Collect fails if the caller cannot list the vault's
 // secrets. Any other failure is recorded in the section that it affects.
 func Collect(ctx context.Context, cl *client.Client, req Request) (*Report, error) {
 	me, err := cl.Auth().WhoAmI(ctx, &hizov1.WhoAmIRequest{})
@@ -73,7 +74,7 @@ func Collect(ctx context.Context, cl *client.Client, req Request) (*Report, erro
 		if c.secrets = append(c.secrets, page.GetItems()...); !page.GetMore() {
 			break
 		}
-		list.After = c.secrets[len(c.secrets)-1].GetPath()
+		list.After, list.Continuation = c.secrets[len(c.secrets)-1].GetPath(), page.GetContinuation()
 	}
 	c.ages()
 	c.permissions()
@@ -109,14 +110,19 @@ func (c *collector) ages() {
 		"As of today. The age is that of the current version's oldest field. The last use can be a day later than "+
 			"shown. Exceptions are rotations that fail, are overdue or are paused, fields that have expired or "+
 			"expire within 30 days, and "+old+".")
-	list, err := c.cl.Rotations().List(c.ctx, &hizov1.ListRotationsRequest{Vault: c.Vault})
-	if err != nil {
-		s.fail(err)
-		return
-	}
 	rotationOf := map[string]*hizov1.Rotation{}
-	for _, r := range list.GetRotations() {
-		rotationOf[r.GetPath()] = r
+	for list := (&hizov1.ListRotationsRequest{Vault: c.Vault, After: new("")}); ; {
+		page, err := c.cl.Rotations().List(c.ctx, list)
+		if err != nil {
+			s.fail(err)
+			return
+		}
+		for _, r := range page.GetRotations() {
+			rotationOf[r.GetPath()] = r
+		}
+		if list.After, list.Continuation = new(page.GetNext()), page.GetContinuation(); page.GetNext() == "" {
+			break
+		}
 	}
 	limits := []int{30, 90, 365}
 	s.chart = chart{"Secrets by age", []bar{
@@ -176,10 +182,17 @@ func (c *collector) permissions() {
 		"These are today's permissions, not those of the period. "+c.Vault+"/* stands for every secret in the vault. "+
 			"SecurityEngineers can grant more. The single sign-on provider knows the members of a group, "+
 			"and a share extends to the other vault's SecurityEngineers and the jobs that they choose.")
-	who, err := c.cl.Policies().Who(c.ctx, &hizov1.WhoCanRequest{Resource: c.Vault + "/"})
-	if err != nil {
-		s.fail(err)
-		return
+	var secrets []*hizov1.WhoCanResponse_Secret
+	for who := (&hizov1.WhoCanRequest{Resource: c.Vault + "/", After: new("")}); ; {
+		page, err := c.cl.Policies().Who(c.ctx, who)
+		if err != nil {
+			s.fail(err)
+			return
+		}
+		secrets = append(secrets, page.GetSecrets()...)
+		if who.After, who.Continuation = new(page.GetNext()), page.GetContinuation(); page.GetNext() == "" {
+			break
+		}
 	}
 	type permission struct{ principal, action, through, conditions string }
 	permissionOf := func(p *hizov1.AccessPath) permission {
@@ -189,7 +202,7 @@ func (c *collector) permissions() {
 	}
 	permissions, secretsWith, reach := map[string][]permission{}, map[permission]int{}, map[string]int{}
 	truncated := 0
-	for _, secret := range who.GetSecrets() {
+	for _, secret := range secrets {
 		seen, principals := map[permission]bool{}, map[string]bool{}
 		for _, p := range secret.GetPaths() {
 			if r := permissionOf(p); !seen[r] {
@@ -205,15 +218,15 @@ func (c *collector) permissions() {
 			truncated++
 		}
 	}
-	all := len(who.GetSecrets())
+	all := len(secrets)
 	if all > 1 {
-		for _, r := range permissions[who.GetSecrets()[0].GetPath()] {
+		for _, r := range permissions[secrets[0].GetPath()] {
 			if secretsWith[r] == all {
 				s.add(c.Vault+"/*", r.principal, r.action, r.through, r.conditions)
 			}
 		}
 	}
-	for _, secret := range who.GetSecrets() {
+	for _, secret := range secrets {
 		name := c.Vault + "/" + secret.GetPath()
 		for _, r := range permissions[secret.GetPath()] {
 			if all == 1 || secretsWith[r] < all {

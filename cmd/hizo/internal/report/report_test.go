@@ -8,10 +8,15 @@ import (
 	"testing"
 	"time"
 
+	"github.com/hizo/hizo/api"
 	"github.com/hizo/hizo/api/apitest"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/cluster/audit"
 	"github.com/hizo/hizo/cluster/clustertest"
+	"github.com/hizo/hizo/cluster/rotate"
+	"github.com/hizo/hizo/cluster/target"
+	"github.com/hizo/hizo/cluster/target/generated"
+	"github.com/hizo/hizo/fsm"
 )
 
 func collect(t *testing.T, as *apitest.Session) map[string]*Section {
@@ -29,26 +34,93 @@ func collect(t *testing.T, as *apitest.Session) map[string]*Section {
 	return sections
 }
 
-func TestAuditRecordsDoNotGrowWithSecrets(t *testing.T) {
-	c := apitest.Start(t, apitest.Options{Options: clustertest.Options{Nodes: 1}, StableLeader: true})
+// With pages of four items, every list in the report of the larger vault takes three calls.
+func TestAuditRecordsDoNotGrowWithTheVault(t *testing.T) {
+	c := apitest.Start(t, apitest.Options{
+		Options: clustertest.Options{Nodes: 1}, StableLeader: true, Limits: api.Limits{ListPage: 4},
+		Configure: func(conf *api.Config) {
+			conf.Rotations = rotate.New(rotate.Config{Targets: map[string]target.Target{"generated": generated.New()}})
+		},
+	})
 	c.Vault("ml")
-	var records []int
-	for _, secrets := range []int{2, 20} {
+	var records []uint64
+	for _, secrets := range []int{2, 9} {
 		for i := range secrets {
 			c.Put("ml", fmt.Sprint("s", i), "f", "value")
+			if _, err := c.Engineer.Rotations().Set(t.Context(), &hizov1.SetRotationRequest{
+				Vault: "ml", Path: fmt.Sprint("s", i), Target: "generated", Options: map[string]string{"field": "f"},
+				EverySeconds: 3600,
+			}); err != nil {
+				t.Fatal(err)
+			}
 		}
-		user := fmt.Sprint("auditor", secrets)
-		if got := len(collect(t, c.User(user, "Auditor"))["ages"].Rows); got != secrets {
-			t.Fatalf("the report has %d of %d secrets", got, secrets)
+		auditor := c.User(fmt.Sprint("auditor", secrets), "Auditor")
+		sections := collect(t, auditor)
+		if got, want := sections["ages"].Summary, fmt.Sprintf("%d secrets, %[1]d with a rotation.", secrets); got != want {
+			t.Errorf("got %q, want %q", got, want)
 		}
-		found, err := c.Engineer.Audit().Search(t.Context(), &hizov1.SearchRequest{Principal: "user/" + user})
-		if err != nil {
+		if s := sections["permissions"]; s.Status != Complete || s.chart.bars[0].value != secrets {
+			t.Errorf("the permissions of %d secrets: %+v", secrets, s)
+		}
+		records = append(records, 0)
+		store := c.Leader().Store()
+		for r, err := range store.AuditRecordsBackward(0, store.AuditSize()) {
+			if err != nil {
+				t.Fatal(err)
+			} else if r.Principal == auditor.Principal {
+				records[len(records)-1]++
+			}
+		}
+	}
+	if records[0] == 0 || records[0] != records[1] {
+		t.Errorf("2 secrets cause %d audit records, and 9 cause %d", records[0], records[1])
+	}
+}
+
+func TestDenialsCoverAllObjectsOfTheVault(t *testing.T) {
+	c, ctx := apitest.StartAny(t, apitest.Options{}), t.Context()
+	c.Vault("ml")
+	c.Vault("ml-2")
+	mallory := c.User("mallory", "Auditor")
+	for _, vault := range []string{"ml", "ml-2"} {
+		denied := func(_ any, err error) {
+			t.Helper()
+			if apitest.Reason(err) != hizov1.ReasonPermissionDenied {
+				t.Fatal(err)
+			}
+		}
+		denied(mallory.Identities().CreateWorkload(ctx, &hizov1.CreateWorkloadRequest{Name: vault + "/job"}))
+		denied(mallory.Issuers().DeleteBinding(ctx, &hizov1.DeleteBindingRequest{Name: vault + "/ci"}))
+		denied(mallory.Keys().Rotate(ctx, &hizov1.RotateRequest{Subject: "vault/" + vault}))
+		denied(mallory.Keys().RotateVault(ctx, &hizov1.RotateVaultRequest{Vault: vault}))
+		denied(mallory.Leases().DeleteRole(ctx, &hizov1.LeaseRoleRequest{Vault: vault, Name: "db"}))
+		denied(mallory.Identities().GrantRole(ctx,
+			&hizov1.RoleRequest{Role: "Writer", Name: "user/mallory", Vault: vault, Path: "keys"}))
+	}
+	var got []string
+	for _, row := range collect(t, c.Engineer)["denials"].Rows {
+		got = append(got, row.text("resource")+" "+row.text("count"))
+	}
+	want := []string{"binding/ml/ci 1", "ml 1", "ml/db 1", "user/mallory 1", "vault/ml 1", "workload/ml/job 1"}
+	if !slices.Equal(got, want) {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}
+
+// A lease role often has the name of its admin secret, and a pipeline that of its secret.
+func TestLeaseIsNoReleaseOfASecret(t *testing.T) {
+	c := apitest.Start(t, apitest.Options{Options: clustertest.Options{Nodes: 1}, StableLeader: true})
+	c.Vault("ml")
+	for _, action := range []string{"lease", "open", "inject"} {
+		c.Put("ml", action, "f", "value")
+		record := fsm.Audit{Action: action, Resource: "ml/" + action, Decision: fsm.Allowed}
+		if _, err := c.Leader().Term().Propose(t.Context(), nil, record); err != nil {
 			t.Fatal(err)
 		}
-		records = append(records, len(found.GetRecords()))
 	}
-	if records[0] != records[1] {
-		t.Errorf("2 secrets cause %d audit records, and 20 cause %d", records[0], records[1])
+	const want = "3 releases to 1 principal. Not released: 2 of 3 secrets."
+	if got := collect(t, c.Engineer)["access"].Summary; got != want {
+		t.Errorf("got %q, want %q", got, want)
 	}
 }
 

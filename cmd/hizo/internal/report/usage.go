@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"maps"
+	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -53,9 +54,9 @@ func (c *collector) usage() {
 		"Each time that a person revealed or compared a value in the period, newest first. "+
 			"`hizo audit prove RECORD` proves that a record is in the log.")
 	denials := c.section("denials", "Denials", "resource principal action count first last",
-		"Denied requests in the period for the vault, its secrets, pipelines and lease roles. For those about "+
-			"workloads, bindings, keys and roles, for failed logins, and for floods that were only counted, "+
-			"see `hizo audit search --decision denied`.")
+		"Denied requests in the period for the vault, its secrets, pipelines, lease roles, upstreams, workloads, "+
+			"bindings, key and roles. For failed logins, and for floods that were only counted, "+
+			"see `hizo audit search`.")
 	released, denied := tally{}, tally{}
 	visit := func(r *hizov1.AuditRecord) {
 		switch {
@@ -72,8 +73,12 @@ func (c *collector) usage() {
 		}
 	}
 	gap, err := c.search(&hizov1.SearchRequest{Resource: c.Vault + "/", ReleasesAndDenials: true}, visit)
-	if err == nil { // a request about the vault itself has the vault's name as its resource
-		gap, err = c.search(&hizov1.SearchRequest{Resource: c.Vault, Decision: "denied"}, visit)
+	if err == nil {
+		gap, err = c.search(&hizov1.SearchRequest{Decision: "denied"}, func(r *hizov1.AuditRecord) {
+			if !strings.HasPrefix(r.GetResource(), c.Vault+"/") && concernsVault(r, c.Vault) {
+				denied.add(r)
+			}
+		})
 	}
 	for _, s := range []*Section{access, reveals, denials} {
 		if err != nil {
@@ -98,6 +103,22 @@ func (c *collector) usage() {
 	if gap == nil { // with a gap, a secret without records may have been used
 		c.addUnused(access, released)
 	}
+}
+
+// roleVault finds the vault in the detail of a role change, such as "role Writer in ml/keys".
+var roleVault = regexp.MustCompile(`\brole \w+ in ([^/:; ]+)`)
+
+// concernsVault reports whether a record is about the vault itself, or about one of its objects
+// whose names do not begin with the vault's name.
+func concernsVault(r *hizov1.AuditRecord, vault string) bool {
+	if strings.HasPrefix(r.GetAction(), "role.") {
+		if m := roleVault.FindStringSubmatch(r.GetDetail()); m != nil && m[1] == vault {
+			return true
+		}
+	}
+	resource := r.GetResource()
+	return resource == vault || resource == "vault/"+vault || // the latter is the vault's key
+		strings.HasPrefix(resource, "workload/"+vault+"/") || strings.HasPrefix(resource, "binding/"+vault+"/")
 }
 
 // addUnused adds a row for each secret that nobody received.
