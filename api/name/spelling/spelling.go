@@ -58,7 +58,8 @@ func Whole(v []byte) []Form {
 	e.SetEscapeHTML(false)
 	if err := e.Encode(string(v)); err == nil {
 		quoted := bytes.TrimSuffix(plain.Bytes(), []byte("\n"))
-		add("escaped", quoted[1:len(quoted)-1])
+		quoted = quoted[1 : len(quoted)-1]
+		add("escaped", quoted, bytes.ReplaceAll(quoted, []byte("/"), []byte(`\/`))) // as pandas and ujson do
 	}
 	quoted := strconv.AppendQuote(nil, string(v))
 	add("escaped", quoted[1:len(quoted)-1])

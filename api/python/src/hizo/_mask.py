@@ -68,6 +68,7 @@ def _spellings(text: str) -> Iterator[str]:
     yield text.replace("'", "''")  # single quotes in YAML and SQL
     yield from (text, *text.splitlines(), quote(data, safe=""), quote(data), quote_plus(data), data.hex(), data.hex().upper())
     yield from (quoted[1:-1] for quoted in (json.dumps(text), json.dumps(text, ensure_ascii=False), repr(text), repr(data)[1:]))
+    yield json.dumps(text)[1:-1].replace("/", "\\/")  # as pandas and ujson write it
     for encode in base64.b64encode, base64.urlsafe_b64encode:
         yield encode(data).decode()
         for shift in range(3):  # inside a longer text, without the characters that depend on that text

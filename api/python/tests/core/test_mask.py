@@ -34,6 +34,7 @@ def output(code):
     [
         ("print('a', key, 'b', password, 'c', file=sys.stderr)", "a **** b **** c\n"),
         ("print([password, password.encode()], json.dumps(password))", '["****", b"****"] "****"\n'),
+        ("print(json.dumps(password).replace('/', chr(92) + '/'))", '"****"\n'),
         ("print(urllib.parse.quote(password), base64.b64encode(password.encode()).decode())", "**** ****\n"),
         ("print(textwrap.fill(key, 100, subsequent_indent='  ', break_on_hyphens=False), 'end')", "****\n   end\n"),
         ("print(password[:3] + '\\x1b[1m' + password[3:])", "****\x1b[1m\n"),

@@ -33,7 +33,15 @@ func TestWrappedValues(t *testing.T) {
 					}
 				}
 				text := "key=" + strings.Join(pieces, gap) + " done\n"
-				want := "key=" + strings.Repeat(gap, len(pieces)-1) + " done\n"
+				want := "key="
+				for _, piece := range pieces[1:] {
+					if piece[0] == '/' { // a backslash before it can be JSON's escape of the slash
+						want += strings.TrimPrefix(gap, `\`)
+					} else {
+						want += gap
+					}
+				}
+				want += " done\n"
 				for _, size := range []int{1, len(text)} {
 					got := through(t, p, text, size)
 					if strip.Replace(got) != strip.Replace(want) {

@@ -48,6 +48,7 @@ func TestMasks(t *testing.T) {
 		{"url path", "p/ss w?rd", "/x/" + url.PathEscape("p/ss w?rd"), "/x/****"},
 		{"hex", "hunter2", hex.EncodeToString([]byte("hunter2")), "****"},
 		{"json", "say \"hi\"\tall", `{"v":"say \"hi\"\tall"}`, `{"v":"****"}`},
+		{"json of pandas", "ab/cd+ef/g", `["ab\/cd+ef\/g"]`, `["****"]`},
 		{"json with markup", "a<b>&cdef", `"a<b>&cdef" a\u003cb\u003e\u0026cdef`, `"****" ****`},
 		{"whole key", key, "k:" + key + ".", "k:****."},
 		{"on a terminal", "two\nlines", "two\r\nlines", "****"},
