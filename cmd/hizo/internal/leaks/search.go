@@ -138,7 +138,7 @@ func (x *Search) start(f func()) {
 
 // search searches one input.
 func (x *Search) search(at Place, r io.ReaderAt, size int64) {
-	result, err := x.scanner.Scan(x.session.Ctx, r, size, x.progress.advance)
+	result, err := x.scanner.Scan(x.session.Ctx, at.Path, r, size, x.progress.advance)
 	if err != nil {
 		x.fail(at, err)
 	}
@@ -169,7 +169,7 @@ func (x *Search) searchName(at Place, name string) {
 	if x.scanner.Redact(name) == name {
 		return
 	}
-	result, _ := x.scanner.Scan(x.session.Ctx, strings.NewReader(name), int64(len(name)), nil) // see Finish
+	result, _ := x.scanner.Scan(x.session.Ctx, "", strings.NewReader(name), int64(len(name)), nil) // see Finish
 	for i, m := range result.Matches {
 		result.Matches[i] = scan.Match{Value: m.Value, Encoding: "file name", Partial: m.Partial}
 	}

@@ -80,7 +80,7 @@ func BenchmarkWeights(b *testing.B) {
 			var speed, grepSpeed float64
 			for b.Loop() {
 				start := cpuTime(b)
-				result, err := scanner(b, values...).Scan(b.Context(), f, info.Size(), nil)
+				result, err := scanner(b, values...).Scan(b.Context(), "", f, info.Size(), nil)
 				if err != nil || len(result.Matches) != 1 || len(result.Unread) > 0 {
 					b.Fatalf("got %+v, %v", result, err)
 				}

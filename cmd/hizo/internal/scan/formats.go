@@ -5,7 +5,11 @@ import (
 	"encoding/binary"
 	"errors"
 	"hash/crc32"
+	"path"
 	"slices"
+	"strings"
+
+	"github.com/andybalholm/brotli"
 )
 
 // magic recognizes a format at any offset.
@@ -21,7 +25,7 @@ type magic struct {
 const maxMarker = 32
 
 func magics() []magic {
-	return []magic{
+	return append(embeddedMagics(), []magic{
 		{gzipMagic, "gzip", plausibleGzip, readGzip},
 		{"\x78\x01", "zlib", plausibleZlib, readZlib},
 		{"\x78\x5e", "zlib", plausibleZlib, readZlib},
@@ -39,7 +43,17 @@ func magics() []magic {
 			b := l.peek(7)
 			return l.offset() > 0 && len(b) >= 7 && b[5] <= 6 && b[6] == 0x15
 		}, nil},
-	}
+		// The rest of the signature, and a version.
+		{"\x89LZO\x00", "lzop", func(l *layer) bool {
+			b := l.peek(13)
+			return len(b) >= 13 && hasPrefix(b[5:], "\r\n\x1a\n") && b[9] == 0x10 && b[11] >= 0x10 && b[11] <= 0x20
+		}, nil},
+		// The type and the length of the first chunk.
+		{"\xff\x06\x00\x00sNaPpY", "Snappy", func(l *layer) bool {
+			b := l.peek(14)
+			return len(b) >= 14 && b[10] <= 1 && b[11]|b[12]|b[13] != 0 && b[13] <= 1
+		}, nil},
+	}...)
 }
 
 // hasCRC reports whether b has the CRC-32 of b[start:end] at an offset.
@@ -53,6 +67,13 @@ func (l *layer) decode() {
 	if format := unsupportedByHead(head); format != "" {
 		l.unread(l.inside, format, errUnsupported)
 	}
+	if format := encryptedByHead(head); format != "" {
+		l.unread(l.inside, format, errEncrypted)
+	}
+	if format := unsupportedByName(l.name, head); format != "" {
+		l.unread(l.inside, format, errUnsupported)
+	}
+	l.pdf = hasPrefix(head, "%PDF-")
 	var start [16]byte
 	copy(start[:], head)
 	switch {
@@ -65,6 +86,11 @@ func (l *layer) decode() {
 	case isTar(head):
 		if err := readTar(l); err != nil {
 			l.unread(l.inside, "tar", err)
+		}
+	case path.Ext(l.name) == ".br" && !isText(head): // Brotli has no signature.
+		if err := l.searchStream("Brotli", 0, brotli.NewReader(l)); err != nil {
+			l.unread(l.inside, "Brotli", err)
+			l.rewind(0)
 		}
 	}
 	l.decodeSmallWindowZlib()
@@ -191,6 +217,11 @@ func unsupportedByHead(b []byte) string {
 		{0, "\x82SNAPPY\x00", "Snappy"},
 		{0, "hsqs", "SquashFS"},
 		{0, "VTXF", "Vortex"},
+		{0, "MATLAB 5.0 MAT-file", "MATLAB"}, // Arrays of strings are stored column by column.
+		{0, "MATLAB 7.3 MAT-file", "MATLAB"},
+		{0, "PACK\x00\x00\x00\x02", "git packfile"}, // Deltas can cut a value.
+		{0, "# v2 git bundle\n", "git bundle"},
+		{0, "# v3 git bundle\n", "git bundle"},
 		{2, "b2frame\x00", "Blosc"},
 	} {
 		if len(b) > f.offset && hasPrefix(b[f.offset:], f.prefix) {
@@ -216,6 +247,68 @@ func unsupportedByHead(b []byte) string {
 		}
 	}
 	return ""
+}
+
+// unsupportedByName is unsupportedByHead for formats without a signature, as Hadoop writes them.
+func unsupportedByName(name string, b []byte) string {
+	switch ext := path.Ext(name); {
+	case len(b) < minLen || unsupportedByHead(b) != "":
+	case ext == ".snappy" && !hasPrefix(b, parquetMagic):
+		return "Snappy"
+	case ext == ".lz4" && !hasPrefix(b, lz4Magic):
+		return "LZ4 without frames"
+	case ext == ".lzo_deflate":
+		return "LZO"
+	case ext == ".deflate" && b[0] != 0x78:
+		return "raw deflate"
+	case (ext == ".gpg" || ext == ".pgp") && hasPrefix(b, "\xa3\x01"):
+		return "compressed OpenPGP"
+	}
+	return ""
+}
+
+// encryptedByHead names the format of an encrypted file, given its start.
+func encryptedByHead(b []byte) string {
+	for _, f := range []struct{ prefix, format string }{
+		{"age-encryption.org/v1\n", "age"},
+		{"-----BEGIN AGE ENCRYPTED FILE-----", "age"},
+		{"-----BEGIN PGP MESSAGE-----", "OpenPGP"},
+		{"Salted__", "OpenSSL"},
+		{"U2FsdGVkX1", "OpenSSL"},
+		{"$ANSIBLE_VAULT;", "Ansible Vault"},
+		{"\x00GITCRYPT\x00", "git-crypt"},
+	} {
+		if hasPrefix(b, f.prefix) {
+			return f.format
+		}
+	}
+	if isOpenPGPMessage(b) {
+		return "OpenPGP"
+	}
+	return ""
+}
+
+// isOpenPGPMessage reports whether b starts with an encrypted session key, followed by another one or
+// by encrypted data (RFC 9580, sections 4.2, 5.1 and 5.3).
+func isOpenPGPMessage(b []byte) bool {
+	const sessionKeys, data = "\x84\x85\x8c\xc1\xc3", "\xc9\xd2\xd4"
+	if len(b) < 16 || strings.IndexByte(sessionKeys, b[0]) < 0 {
+		return false
+	}
+	header, size := 2, int(b[1])
+	if b[0] == 0x85 {
+		header, size = 3, size<<8|int(b[2])
+	} else if b[0] >= 0xc0 && size >= 192 {
+		header, size = 3, (size-192)<<8+int(b[2])+192
+	}
+	// Public keys have version 3 and an algorithm after the key ID, or version 6 and the length of a
+	// fingerprint. Passphrases have a cipher and a kind of key derivation, or version 6 and a length.
+	body := b[header:]
+	valid := body[0] == 3 && body[9] > 0 && body[9] <= 36 || body[0] == 6 && (body[1] == 21 || body[1] == 33)
+	if b[0] == 0x8c || b[0] == 0xc3 {
+		valid = (body[0] == 4 || body[0] == 5) && body[1] <= 13 && body[2] <= 4 || body[0] == 6 && body[2] <= 13 && body[3] <= 3
+	}
+	return valid && size < len(body) && strings.IndexByte(sessionKeys+data, body[size]) >= 0
 }
 
 // unsupportedByTail is unsupportedByHead for formats that are recognized by their size or their end.

@@ -58,7 +58,7 @@ func TestFilesOfRealLibraries(t *testing.T) {
 			found := map[int]bool{}
 			var unread []string
 			for _, file := range files {
-				result := scanBytes(t, s, file)
+				result := scanFile(t, s, c.Path, file)
 				for _, m := range result.Matches {
 					found[m.Value] = found[m.Value] || c.Partial || !m.Partial
 				}

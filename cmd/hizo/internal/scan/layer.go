@@ -25,6 +25,7 @@ var buffers = sync.Pool{New: func() any { return new([]byte) }}
 type layer struct {
 	*job
 	inside []string
+	name   string // of the file or the archive member
 	src    io.Reader
 	random *io.SectionReader // the same bytes as src, or nil
 	err    error             // why src ended
@@ -35,6 +36,7 @@ type layer struct {
 
 	delegated    bool // An inner layer searches the bytes that enter the buffer.
 	binary, hdf5 bool
+	pdf          bool
 	lines        int // newlines before the unsearched bytes
 	hits         []hit
 	hitCounts    map[kind]int
@@ -60,7 +62,9 @@ func (j *job) newLayer(inside []string, src io.Reader, random *io.SectionReader)
 
 // inner returns a layer for data that was decoded from l.
 func (l *layer) inner(name string, src io.Reader, random *io.SectionReader) *layer {
-	return l.newLayer(l.path(name), src, random)
+	inner := l.newLayer(l.path(name), src, random)
+	inner.name = name
+	return inner
 }
 
 func (l *layer) path(name string) []string { return append(slices.Clip(l.inside), l.Redact(name)) }

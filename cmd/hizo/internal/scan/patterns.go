@@ -148,7 +148,8 @@ func (s *speller) addSpellings(v []byte, partial bool) {
 		}
 	}
 	s.add(ascii, "escaped", partial) // as Python's json module writes it
-	s.add(wide16, "UTF-16", partial)
+	// Without the last zero byte, an ASCII value matches in both byte orders.
+	s.add(bytes.TrimSuffix(wide16, []byte{0}), "UTF-16", partial)
 	s.add(wide32, "UTF-32", partial)
 }
 

@@ -120,11 +120,13 @@ func (s *Scanner) Redact(text string) string {
 
 // Scan searches one file and everything that can be decoded from it. progress may be nil; it gets
 // the number of bytes of the file that were read since its last call. An error means that the file
-// could not be read or that ctx is done; damaged content is part of the result.
-func (s *Scanner) Scan(ctx context.Context, r io.ReaderAt, size int64, progress func(int64)) (Result, error) {
+// could not be read or that ctx is done; damaged content is part of the result. The name only
+// identifies formats that have no signature.
+func (s *Scanner) Scan(ctx context.Context, name string, r io.ReaderAt, size int64, progress func(int64)) (Result, error) {
 	j := &job{Scanner: s, ctx: ctx, progress: progress, budget: s.baseBudget + maxRatio*size, counts: map[kind]int{}}
 	file := io.NewSectionReader(r, 0, size)
 	l := j.newLayer(nil, file, file)
+	l.name = name
 	if err := l.search(); err != nil {
 		return Result{}, err
 	}

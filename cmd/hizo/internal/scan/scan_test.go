@@ -48,8 +48,13 @@ func scanner(t testing.TB, texts ...string) *Scanner {
 
 func scanBytes(t testing.TB, s *Scanner, file []byte) Result {
 	t.Helper()
+	return scanFile(t, s, "", file)
+}
+
+func scanFile(t testing.TB, s *Scanner, name string, file []byte) Result {
+	t.Helper()
 	var read int64
-	result, err := s.Scan(context.Background(), bytes.NewReader(file), int64(len(file)), func(n int64) { read += n })
+	result, err := s.Scan(context.Background(), name, bytes.NewReader(file), int64(len(file)), func(n int64) { read += n })
 	check(t, err)
 	if read != int64(len(file)) {
 		t.Errorf("progress adds up to %d of %d bytes", read, len(file))
@@ -225,6 +230,22 @@ func TestNestedArchives(t *testing.T) {
 	}})
 }
 
+func TestCompressedDataInBase64(t *testing.T) {
+	s := scanner(t, token)
+	for _, codec := range codecs {
+		var lines string
+		for pad := range 3 { // one stream on each line, with each kind of padding
+			lines += base64.StdEncoding.EncodeToString(compress(t, codec, []byte(token+strings.Repeat(token[3:9], 40)+"xyz"[:pad]))) + "\n"
+		}
+		for _, text := range []string{lines, "data:\n  " + lines + "b", strings.NewReplacer("\n", `\n`, "/", `\/`).Replace(lines)} {
+			if r := scanBytes(t, s, []byte(text)); len(r.Matches) != 3 || len(r.Unread) > 0 {
+				t.Errorf("%s: %+v", codec, r)
+			}
+		}
+	}
+	expect(t, scanBytes(t, s, base64.StdEncoding.AppendEncode(nil, noise(1, 2<<20))), Result{})
+}
+
 func TestRandomDataIsClean(t *testing.T) {
 	expect(t, scanBytes(t, scanner(t, token), noise(2, 16<<20)), Result{})
 }
@@ -291,12 +312,12 @@ func TestLimits(t *testing.T) {
 
 func TestReadErrors(t *testing.T) {
 	s := scanner(t, token)
-	if _, err := s.Scan(t.Context(), strings.NewReader("short"), 100, nil); err == nil {
+	if _, err := s.Scan(t.Context(), "", strings.NewReader("short"), 100, nil); err == nil {
 		t.Error("no error for a file that became shorter")
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
-	if _, err := s.Scan(ctx, bytes.NewReader(noise(4, 1<<20)), 1<<20, func(int64) { cancel() }); !errors.Is(err, context.Canceled) {
+	if _, err := s.Scan(ctx, "", bytes.NewReader(noise(4, 1<<20)), 1<<20, func(int64) { cancel() }); !errors.Is(err, context.Canceled) {
 		t.Errorf("got %v after cancellation", err)
 	}
 }

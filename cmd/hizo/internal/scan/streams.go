@@ -87,13 +87,18 @@ func plausibleGzip(l *layer) bool {
 	if len(b) < 10 || l.offset() == 0 {
 		return l.offset() == 0
 	}
-	// RFC 1952, section 2.3.1: reserved flags, the compression level and the operating system.
-	if b[3] >= 32 || b[8]&^6 != 0 || b[9] > 19 && b[9] != 255 {
+	if !plausibleGzipHeader(b) {
 		return false
 	}
 	r := bytes.NewReader(b[:min(len(b), 8<<10)])
 	_, err := gzip.NewReader(r)
 	return err == nil && inflates(b[int(r.Size())-r.Len():], 64)
+}
+
+// plausibleGzipHeader checks the reserved flags, the compression level and the operating system in the
+// first 10 bytes (RFC 1952, section 2.3.1).
+func plausibleGzipHeader(b []byte) bool {
+	return b[3] < 32 && b[8]&^6 == 0 && (b[9] <= 19 || b[9] == 255)
 }
 
 func readGzip(l *layer, format string) error {

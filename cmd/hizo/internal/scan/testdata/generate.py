@@ -10,14 +10,19 @@ import io
 import json
 import pickle
 import random
+import shutil
 import sqlite3
 import string
+import subprocess
 import sys
 import tarfile
+import tempfile
 import warnings
 import zipfile
+import zlib
 from pathlib import Path
 
+import cramjam
 import duckdb
 import fastavro
 import h5py
@@ -209,6 +214,33 @@ case("rocksdb", write_rocksdb, unread="RocksDB table")
 case("bzip2.zip", lambda p: write_zip(p, zipfile.ZIP_BZIP2))
 case("lzma.zip", lambda p: write_zip(p, zipfile.ZIP_LZMA), unread="ZIP method 14")
 case("model.tar.gz", write_model, [*hexes, *config.values()], ci=True)
+
+log = "\n".join(rows).encode()
+packed = gzip.compress(log, mtime=0)
+case("log.br", lambda p: bytes(cramjam.brotli.compress(log, 5)), ci=True)
+case("log.snappy", lambda p: bytes(cramjam.snappy.compress_raw(log)), unread="Snappy")
+case("log.lz4", lambda p: bytes(cramjam.lz4.compress_block(log)), unread="LZ4 without frames")
+case("log.deflate", lambda p: zlib.compress(log, wbits=-15), unread="raw deflate")
+case("snappy.pkl", lambda p: pickle.dumps(bytes(cramjam.snappy.compress(log))), unread="Snappy")
+case("gzip-2.pkl", lambda p: pickle.dumps(packed, 2), unread="compressed bytes in pickle protocol 2")
+case("utf-16be.txt", lambda p: password.encode("utf-16-be"), [password])
+case("gzip.yaml", lambda p: yaml.dump({"a": {"log": packed}, "b": 1}))
+case("zlib.json", lambda p: ujson.dumps({"log": base64.b64encode(zlib.compress(log)).decode()}))
+case("link.ipynb", lambda p: json.dumps({"text/html": f'<a href="data:;base64,{base64.b64encode(packed).decode()}">'}))
+for name in ["compressed.npz", "pyarrow-snappy.parquet"]:
+    case(name + ".json", lambda p: json.dumps(base64.encodebytes((out / name).read_bytes()).decode()))
+stream = base64.a85encode(zlib.compress(log), wrapcol=72)  # the filters that ReportLab uses
+case("log.pdf", lambda p: b"%PDF-1.3\n<< /Filter [ /ASCII85Decode /FlateDecode ] >>\nstream\n" + stream + b"~>endstream\n", ci=True)
+with tempfile.TemporaryDirectory() as home:
+    gpg = f"gpg --homedir {home} --batch --no-autostart"
+    for name, command, unread in [
+        ("stored.gpg", gpg + " --store", "compressed OpenPGP"),
+        ("symmetric", gpg + " --passphrase x --pinentry-mode loopback --s2k-count 65536 -c", "OpenPGP"),
+        ("log.enc", "openssl enc -aes-256-cbc -pbkdf2 -k x", "OpenSSL"),
+        ("base64.enc", "openssl enc -a -aes-256-cbc -pbkdf2 -k x", "OpenSSL"),
+    ]:
+        if shutil.which(command.split()[0]):
+            case(name, lambda p: subprocess.check_output(command.split(), input=log), unread=unread)
 
 lines = ",\n".join(json.dumps(c) for c in cases)
 (out / "cases.json").write_text(f'{{"Values": {json.dumps(values)},\n"Cases": [\n{lines}\n]}}\n')
