@@ -79,6 +79,8 @@ type Injection struct {
 	Vault, Pipeline    string
 	Refs               []Ref
 	EncryptedVariables [][]byte // IDs of the encrypted variables
+	Scan               bool     // the read is no use of the secrets (see SecretAge.Used)
+	WithDeleted        bool     // soft-deleted versions are readable too
 }
 
 // runner is an index entry that maps a workload to its pipeline. It grants no access by itself: the
@@ -343,8 +345,14 @@ func (b *Injection) inject(t *tx, audits int) outcome {
 			codes[len(b.Refs)+i] = CodeDenied
 		}
 	}
-	out := t.release(b.Refs, codes, t.resolve)
-	if out.Code == CodeOK {
+	out := t.release(b.Refs, codes, func(ref Ref) (VersionData, Code) {
+		v, code := t.resolve(ref)
+		if code == CodeDeleted && b.WithDeleted {
+			return t.readVersion(v.Ref, true)
+		}
+		return v, code
+	})
+	if out.Code == CodeOK && !b.Scan {
 		t.markUsed(b.Refs...)
 	}
 	return out

@@ -275,7 +275,9 @@ func (t *tx) resolve(ref Ref) (VersionData, Code) {
 }
 
 // version returns the secret version with exactly the number ref.Version.
-func (t *tx) version(ref Ref) (VersionData, Code) {
+func (t *tx) version(ref Ref) (VersionData, Code) { return t.readVersion(ref, false) }
+
+func (t *tx) readVersion(ref Ref, withDeleted bool) (VersionData, Code) {
 	v := VersionData{Ref: ref}
 	version := find[storedVersion](t, objVersion(ref.Vault, ref.Path, v.Ref.Version))
 	switch {
@@ -283,7 +285,7 @@ func (t *tx) version(ref Ref) (VersionData, Code) {
 		return v, CodeNotFound
 	case version.Destroyed:
 		return v, CodeDestroyed
-	case version.Deleted != 0:
+	case version.Deleted != 0 && !withDeleted:
 		return v, CodeDeleted
 	}
 	data := find[EncryptedValue](t, objData(ref.Vault, ref.Path, v.Ref.Version))

@@ -2041,13 +2041,16 @@ func (x *PutResponse) GetCreatedUnix() int64 {
 }
 
 type RevealRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`      // Required.
-	Path          string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`        // Required.
-	Version       uint32                 `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"` // 0 means the current version
-	Field         string                 `protobuf:"bytes,4,opt,name=field,proto3" json:"field,omitempty"`      // empty means all fields
-	Reason        string                 `protobuf:"bytes,5,opt,name=reason,proto3" json:"reason,omitempty"`    // the caller's justification; stored encrypted in the audit record
-	WithMetadata  bool                   `protobuf:"varint,6,opt,name=with_metadata,json=withMetadata,proto3" json:"with_metadata,omitempty"`
+	state        protoimpl.MessageState `protogen:"open.v1"`
+	Vault        string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`      // Required.
+	Path         string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`        // Required.
+	Version      uint32                 `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"` // 0 means the current version
+	Field        string                 `protobuf:"bytes,4,opt,name=field,proto3" json:"field,omitempty"`      // empty means all fields
+	Reason       string                 `protobuf:"bytes,5,opt,name=reason,proto3" json:"reason,omitempty"`    // the caller's justification; stored encrypted in the audit record
+	WithMetadata bool                   `protobuf:"varint,6,opt,name=with_metadata,json=withMetadata,proto3" json:"with_metadata,omitempty"`
+	// True if the caller only searches for leaks of the values. The call then does not count as the
+	// secret's last use, and also reads a deleted version if the caller may undelete it.
+	Scan          bool `protobuf:"varint,7,opt,name=scan,proto3" json:"scan,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2120,6 +2123,13 @@ func (x *RevealRequest) GetReason() string {
 func (x *RevealRequest) GetWithMetadata() bool {
 	if x != nil {
 		return x.WithMetadata
+	}
+	return false
+}
+
+func (x *RevealRequest) GetScan() bool {
+	if x != nil {
+		return x.Scan
 	}
 	return false
 }
@@ -2235,7 +2245,10 @@ type InjectRequest struct {
 	Consumer bool `protobuf:"varint,11,opt,name=consumer,proto3" json:"consumer,omitempty"`
 	// fetch all permitted fields of one secret; cannot be combined with `refs`, `encrypted` or
 	// `pipeline`
-	Whole         *InjectRequest_Whole `protobuf:"bytes,12,opt,name=whole,proto3" json:"whole,omitempty"`
+	Whole *InjectRequest_Whole `protobuf:"bytes,12,opt,name=whole,proto3" json:"whole,omitempty"`
+	// True if the caller only searches for leaks of the values. The call then does not count as the
+	// secrets' last use. It has no effect with `whole`.
+	Scan          bool `protobuf:"varint,13,opt,name=scan,proto3" json:"scan,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2324,6 +2337,13 @@ func (x *InjectRequest) GetWhole() *InjectRequest_Whole {
 		return x.Whole
 	}
 	return nil
+}
+
+func (x *InjectRequest) GetScan() bool {
+	if x != nil {
+		return x.Scan
+	}
+	return false
 }
 
 type InjectResponse struct {
@@ -10014,14 +10034,15 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\x03due\x18\x05 \x01(\tR\x03due\"J\n" +
 	"\vPutResponse\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12!\n" +
-	"\fcreated_unix\x18\x02 \x01(\x03R\vcreatedUnix\"\xa6\x01\n" +
+	"\fcreated_unix\x18\x02 \x01(\x03R\vcreatedUnix\"\xba\x01\n" +
 	"\rRevealRequest\x12\x14\n" +
 	"\x05vault\x18\x01 \x01(\tR\x05vault\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x12\x18\n" +
 	"\aversion\x18\x03 \x01(\rR\aversion\x12\x14\n" +
 	"\x05field\x18\x04 \x01(\tR\x05field\x12\x16\n" +
 	"\x06reason\x18\x05 \x01(\tR\x06reason\x12#\n" +
-	"\rwith_metadata\x18\x06 \x01(\bR\fwithMetadata\"\xb2\x03\n" +
+	"\rwith_metadata\x18\x06 \x01(\bR\fwithMetadata\x12\x12\n" +
+	"\x04scan\x18\a \x01(\bR\x04scan\"\xb2\x03\n" +
 	"\x0eRevealResponse\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12!\n" +
 	"\fcreated_unix\x18\x02 \x01(\x03R\vcreatedUnix\x12;\n" +
@@ -10036,7 +10057,7 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\fR\x05value:\x028\x01\x1a7\n" +
 	"\tTextEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xe8\x04\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xfc\x04\n" +
 	"\rInjectRequest\x12.\n" +
 	"\x04refs\x18\x01 \x03(\v2\x1a.hizo.v1.InjectRequest.RefR\x04refs\x12#\n" +
 	"\rexecution_key\x18\x02 \x01(\fR\fexecutionKey\x12\x1c\n" +
@@ -10046,7 +10067,8 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\x10lifetime_seconds\x18\n" +
 	" \x01(\rR\x0flifetimeSeconds\x12\x1a\n" +
 	"\bconsumer\x18\v \x01(\bR\bconsumer\x122\n" +
-	"\x05whole\x18\f \x01(\v2\x1c.hizo.v1.InjectRequest.WholeR\x05whole\x1a_\n" +
+	"\x05whole\x18\f \x01(\v2\x1c.hizo.v1.InjectRequest.WholeR\x05whole\x12\x12\n" +
+	"\x04scan\x18\r \x01(\bR\x04scan\x1a_\n" +
 	"\x03Ref\x12\x14\n" +
 	"\x05vault\x18\x01 \x01(\tR\x05vault\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x12\x14\n" +

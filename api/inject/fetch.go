@@ -35,6 +35,8 @@ type Request struct {
 	// A rotation's status then lists the caller only once, as a consumer, and not also as a
 	// recipient.
 	Consumer bool
+	// Scan is true if the caller only searches for leaks, which is not recorded as a secret's last use.
+	Scan bool
 }
 
 // EncryptedVariable is the name and the ciphertext of a variable that the job supplies.
@@ -100,7 +102,7 @@ func Fetch(ctx context.Context, cluster Injector, r Request) (*Values, error) {
 	if err != nil {
 		return nil, err
 	}
-	request := &hizov1.InjectRequest{ExecutionKey: key.Public(), Execution: r.Execution, Pipeline: r.Pipeline}
+	request := &hizov1.InjectRequest{ExecutionKey: key.Public(), Execution: r.Execution, Pipeline: r.Pipeline, Scan: r.Scan}
 	for _, ref := range r.References {
 		request.Refs = append(request.Refs, &hizov1.InjectRequest_Ref{
 			Vault: ref.Vault, Path: ref.Path, Field: ref.Field, Version: uint32(ref.Version),

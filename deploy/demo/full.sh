@@ -111,7 +111,8 @@ grep -q 'ml/hub#token@1  *current' "$files/last.out" || fail "the scan does not 
 show "hizo rotation run ml/hub --now"
 quietly hizo rotation run ml/hub --now
 grep '^rotation 1' "$files/last.out" | indent
-run hizo scan --vault ml/hub outputs
+found hizo scan --vault ml/hub outputs
+grep -q 'ml/hub#token@1  *deleted' "$files/last.out" || fail "the scan does not name the revoked token"
 ok "The token in the checkpoint is replaced, and jobs get the new one."
 cd "$here"
 

@@ -35,7 +35,7 @@ func ReleaseBody(store *fsm.Store, d fsm.Delivery) fsm.Body {
 	switch {
 	case d.Lifetime > 0, slices.ContainsFunc(d.Injection.Refs, rotates):
 		return new(d)
-	case len(d.Injection.EncryptedVariables) > 0:
+	case len(d.Injection.EncryptedVariables) > 0, d.Injection.Scan:
 		return new(d.Injection)
 	}
 	return &fsm.ReadVersions{Refs: d.Injection.Refs}

@@ -251,7 +251,7 @@ func (in *injection) body(a *gate.Attempt) (fsm.Body, error) {
 	if err := in.checkSize(a.Store, reads); err != nil {
 		return nil, err
 	}
-	body := fsm.Injection{Vault: in.Pipeline.Vault, Pipeline: in.Pipeline.Name, Refs: reads}
+	body := fsm.Injection{Vault: in.Pipeline.Vault, Pipeline: in.Pipeline.Name, Refs: reads, Scan: in.req.GetScan()}
 	for i, v := range in.encrypted {
 		o, err := grant.OpenEncrypted(a, &in.Pipeline, v.variable, v.text)
 		if err != nil {

@@ -201,7 +201,16 @@ func (s *Service) Reveal(ctx context.Context, req *hizov1.RevealRequest) (*hizov
 		if f := req.GetField(); f != "" && a.IsFieldName(ref, f) {
 			call.Detail = "field " + f
 		}
-		return grant.ReleaseBody(a.Store, fsm.Delivery{Injection: fsm.Injection{Refs: []fsm.Ref{ref}}}), nil
+		read := fsm.Injection{Refs: []fsm.Ref{ref}, Scan: req.GetScan()}
+		if read.Scan {
+			undelete := t
+			undelete.Action = policy.Undelete
+			var err error
+			if read.WithDeleted, err = a.Allows(undelete); err != nil {
+				return nil, err
+			}
+		}
+		return grant.ReleaseBody(a.Store, fsm.Delivery{Injection: read}), nil
 	}
 	res, err := s.gate.Do(ctx, call)
 	if err != nil {

@@ -21,8 +21,10 @@ import (
 // States of a value, in addition to the stages of a secret's versions.
 const (
 	Current   = "current"
+	Old       = "old"       // the field has another value now
+	Deleted   = "deleted"   // the version is soft-deleted, for example by the rotation that revoked it
 	Pinned    = "pinned"    // a reference names the version, which may or may not be current
-	Injected  = "injected"  // a run received it, and it may have been replaced since
+	Injected  = "injected"  // a run received it, and the cluster has not said whether it is still current
 	Leased    = "leased"    // the credential of a lease
 	Encrypted = "encrypted" // the plaintext of an encrypted variable
 )
@@ -86,6 +88,9 @@ func (k *Known) Add(s Source, value []byte) {
 		k.sources[key] = s
 	}
 }
+
+// Is reports whether the source has this value.
+func (k *Known) Is(s Source, value []byte) bool { return k.sources[keyOf(s, value)] == s }
 
 // Remove removes a value that is no longer a secret.
 func (k *Known) Remove(s Source, value []byte) { delete(k.sources, keyOf(s, value)) }

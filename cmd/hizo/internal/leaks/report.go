@@ -102,6 +102,8 @@ func advice(s Source, rotates func(Source) (yes, known bool)) string {
 		return "run " + rotate + " if it has a rotation; otherwise " + replace
 	case Pinned:
 		return fmt.Sprintf("revoke it at its provider; `hizo secret versions %s` shows whether it is current", s.Secret)
+	case Deleted:
+		return "it was revoked by a rotation or deleted in Hizo: check that its provider rejects it"
 	case "pending":
 		return fmt.Sprintf("a rotation is about to make it current: wait for that, then run %s", rotate)
 	}

@@ -3,6 +3,7 @@ package leaks
 import (
 	"fmt"
 	"net/url"
+	"path"
 	"path/filepath"
 
 	"github.com/hizo/hizo/cmd/hizo/internal/cli"
@@ -21,6 +22,9 @@ func (r *Report) SARIF() ([]byte, error) {
 			line = f.Line
 		}
 		uri := url.URL{Path: filepath.ToSlash(f.Path)}
+		if filepath.IsAbs(f.Path) { // A relative reference must not start with a slash (section 3.4.3).
+			uri.Scheme, uri.Path = "file", path.Join("/", uri.Path)
+		}
 		results = append(results, object{
 			"ruleId": rule, "level": "error", "properties": f,
 			"message": object{"text": fmt.Sprintf("%s (%s) is in %s: %s", f.Source, f.State, f.location(), f.Next)},

@@ -121,7 +121,7 @@ func (c *Cmd) Run(s *cli.Session) (err error) {
 	// Scan after the leases are revoked, because a scan can take long.
 	defer func() {
 		if exit, ok := errors.AsType[*cli.ExitError](err); ok && exited && len(c.Scan) > 0 {
-			err = c.scanOutputs(s, job.tracker, ignore, exit.Code)
+			err = c.scanOutputs(s, job, source.Client(), ignore, exit.Code)
 		}
 	}()
 	defer launch.CloseSource(s, source)

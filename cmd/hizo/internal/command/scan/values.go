@@ -32,7 +32,7 @@ func (c *Cmd) addPipeline(s *cli.Session, known *leaks.Known) (err error) {
 	if err != nil {
 		return err
 	}
-	got, err := inject.Fetch(s.Ctx, cl.Secrets(), inject.Request{Execution: purpose, Pipeline: true})
+	got, err := inject.Fetch(s.Ctx, cl.Secrets(), inject.Request{Execution: purpose, Pipeline: true, Scan: true})
 	if _, rejected := errors.AsType[*client.Error](err); rejected && s.Pipeline == "" && !client.IsOutage(err) {
 		s.Note("hizo: no pipeline is selected: pass --pipeline or --vault")
 	}
@@ -121,18 +121,26 @@ func addVault(s *cli.Session, known *leaks.Known, where cli.VaultPrefix) error {
 
 func addVersions(s *cli.Session, cl *client.Client, known *leaks.Known, vault, path string) error {
 	versions, err := cl.Secrets().Versions(s.Ctx, &hizov1.VersionsRequest{Vault: vault, Path: path})
-	deleted := 0
+	var newest, kept uint32
 	for _, v := range versions.GetItems() {
 		source := leaks.Source{Secret: vault + "/" + path, Version: v.GetVersion(), State: v.GetStage()}
-		if v.GetStage() == "destroyed" || v.GetDeletedUnix() != 0 {
-			deleted++
+		if newest = max(newest, v.GetVersion()); v.GetStage() == "destroyed" {
 			continue
 		}
+		if kept++; v.GetDeletedUnix() != 0 {
+			source.State = leaks.Deleted
+		}
 		got, err := cl.Secrets().Reveal(s.Ctx, &hizov1.RevealRequest{
-			Vault: vault, Path: path, Version: v.GetVersion(), Reason: purpose,
+			Vault: vault, Path: path, Version: v.GetVersion(), Reason: purpose, Scan: true,
 		})
 		if err != nil && v.GetStage() == "pending" && !client.IsOutage(err) {
 			known.Skip(source, "its rotation has not finished")
+			continue
+		} else if client.IsReason(err, hizov1.ReasonDeleted) {
+			known.Miss(source, errors.New("reading a deleted version needs the permission to undelete it"))
+			continue
+		} else if client.IsReason(err, hizov1.ReasonDestroyed) {
+			kept--
 			continue
 		} else if err != nil {
 			return err
@@ -143,9 +151,8 @@ func addVersions(s *cli.Session, cl *client.Client, known *leaks.Known, vault, p
 			clear(value)
 		}
 	}
-	if deleted > 0 {
-		known.Skip(leaks.Source{Secret: vault + "/" + path},
-			fmt.Sprintf("deleted versions (%d), such as those that a rotation has revoked", deleted))
+	if newest > kept {
+		known.Skip(leaks.Source{Secret: vault + "/" + path}, fmt.Sprintf("versions that were destroyed or pruned (%d)", newest-kept))
 	}
 	return err
 }
