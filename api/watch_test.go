@@ -974,3 +974,35 @@ func why(err error) string {
 }
 
 func only[T any](_ T, err error) error { return err }
+
+func TestAWatchIsAuditedAgainWhenItsVaultIsCreated(t *testing.T) {
+	t.Parallel()
+	c := apitest.Start(t, apitest.Options{Options: clustertest.Options{Nodes: 1}})
+	watched := func() (names []string) {
+		store := c.Leader().Store()
+		for rec, err := range store.AuditRecords(0, store.AuditSize()) {
+			if err != nil {
+				t.Fatal(err)
+			}
+			if rec.Action == "watch" {
+				names = append(names, rec.Resource)
+			}
+		}
+		return names
+	}
+	stream, _, err := opened(t, c.Engineer.Client, secretFilter("db"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if got := watched(); !slices.Equal(got, []string{"?"}) {
+		t.Errorf("before the vault exists, the audit log names %q", got)
+	}
+	c.Vault("ml")
+	c.Put("ml", "db", "f", "1")
+	take(t, stream, 1)
+	c.Put("ml", "db", "f", "2")
+	take(t, stream, 1)
+	if got := watched(); !slices.Equal(got, []string{"?", "ml/db"}) {
+		t.Errorf("after two events, the audit log names %q", got)
+	}
+}

@@ -168,8 +168,8 @@ e2e-guides: ## Run the commands of all guides, also with Jupyter and podman (roo
 	@tools/install-deps.sh --require postgresql jupyter-client python3-ipykernel podman runc busybox
 	HIZO_TEST_INTEGRATION=1 $(GO) test ./cmd/hizo -run '^TestGuides$$' -all-guides -count=1
 
-e2e-pasted: ## Paste a canary into every argument and flag of the CLI, and search everything that is written
-	$(GOTEST) ./cmd/hizo -run '^TestPastedValuesAreNotStored$$' -pasted -count=1
+e2e-pasted: ## Paste a canary into every CLI argument, API field and web form, and search everything that is written
+	$(GOTEST) ./cmd/hizo ./api/isolation ./api/web -run '^TestPastedValuesAreNotStored$$' -pasted -count=1
 
 e2e-slurm: ## Run docs/guides/slurm.md on Slurm with two nodes (root)
 	@tools/install-deps.sh --require slurm-wlm munge postgresql

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 
 	"google.golang.org/protobuf/proto"
 
@@ -22,7 +23,7 @@ type Subject struct {
 	Resource policy.Resource
 	Name     string          // resource name, as shown in the audit record
 	Detail   string          // extra text for the audit record; must not contain secret values
-	About    string          // a user or workload that Detail names, and that must exist; see unknownName
+	About    []string        // keys of the objects that Detail names, and that must exist; see unknownName
 	Ref      *name.Reference // requested secret field and version; nil unless Action is policy.Inject
 	Granted  bool            // true if the definition of the caller's pipeline allows this access
 	// Shared is true if the secret belongs to another vault, and is accessed through an upstream (a
@@ -158,12 +159,14 @@ func (a *Attempt) readSet() []fsm.Read {
 	if len(a.extraReads) == 0 {
 		return a.reads
 	}
-	if a.masked != nil { // the key of a missing object would put the unknown name into the Raft log
-		return slices.DeleteFunc(slices.Concat(a.reads, a.extraReads), func(r fsm.Read) bool {
-			return r.Index == 0 && !slices.Contains(a.reads, r)
-		})
-	}
-	return slices.Concat(a.reads, a.extraReads)
+	// The key of a missing object would put an unknown name into the Raft log.
+	return slices.DeleteFunc(slices.Concat(a.reads, a.extraReads), func(r fsm.Read) bool {
+		if r.Index != 0 {
+			return false
+		}
+		vault, ofGrants := strings.CutPrefix(r.Object, fsm.ObjVaultGrants(""))
+		return (a.masked != nil || ofGrants && !knowsVault(a.Store, vault)) && !slices.Contains(a.reads, r)
+	})
 }
 
 // FindVault returns the named vault, or an error if it does not exist.
@@ -229,6 +232,7 @@ type Result struct {
 	origin    origin
 	reads     []fsm.Read // stored objects that the authorization depended on
 	subjects  []Subject
+	masked    map[*Subject]maskedSubject
 	oneRecord bool // all subjects share one audit record
 }
 

@@ -407,7 +407,7 @@ func (g *Gate) runAttempt(ctx context.Context, c *Call, a *Attempt) (*Result, er
 func (a *Attempt) newResult(result fsm.Result) *Result {
 	return &Result{
 		View: a.View, Result: result, Caller: a.Caller, gate: a.gate, origin: a.origin, Now: a.Now, reads: a.readSet(),
-		subjects: a.Subjects, oneRecord: a.start != nil, Account: a.Account(),
+		subjects: a.Subjects, masked: a.masked, oneRecord: a.start != nil, Account: a.Account(),
 	}
 }
 
@@ -494,6 +494,7 @@ func (g *Gate) deny(ctx context.Context, c *Call, a *Attempt, verdicts []*verdic
 	for i := range a.Subjects {
 		g.metrics.countDenial(a.Subjects[i].Action)
 	}
+	a.maskRejected(why.set == nil)
 	if err := g.recordRejection(ctx, c, a, fsm.Denied, func() ([]fsm.Audit, error) {
 		return g.buildDenials(c, a, verdicts, why)
 	}); err != nil {
@@ -516,6 +517,7 @@ func (g *Gate) fail(ctx context.Context, c *Call, a *Attempt, verdicts []*verdic
 	if errors.Is(why, ErrSuperseded) {
 		return why
 	}
+	a.maskRejected(false)
 	if err := g.recordRejection(ctx, c, a, fsm.Failed, func() ([]fsm.Audit, error) {
 		audits, err := g.buildAudits(c, a, verdicts)
 		for i := range audits {

@@ -85,7 +85,8 @@ type signature struct {
 	id        [16]byte // request id
 	challenge []byte
 	reason    string
-	// encoded proof of the signature, for the encrypted part of the call's first audit record
+	// encoded proof of the signature, for the encrypted part of the call's first audit record;
+	// nil if the call is rejected
 	claims []byte
 }
 

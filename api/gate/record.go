@@ -11,7 +11,9 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/hizo/hizo/api/apierror"
 	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/name"
 	"github.com/hizo/hizo/api/policy"
 	"github.com/hizo/hizo/crypto/envelope"
 	"github.com/hizo/hizo/crypto/keyring"
@@ -84,7 +86,7 @@ func (g *Gate) buildAudits(c *Call, a *Attempt, verdicts []*verdict) ([]fsm.Audi
 		claims := claims
 		// Only the call's first audit record holds the passkey signature. The other records are
 		// linked to it by the request ID.
-		if a.signed != nil && i == 0 {
+		if a.signed != nil && a.signed.claims != nil && i == 0 {
 			claims = a.signed.claims
 		}
 		bind := v.bind
@@ -129,6 +131,9 @@ func (g *Gate) buildDenials(c *Call, a *Attempt, verdicts []*verdict, why *verdi
 			audits[i].Decision, audits[i].Policies = fsm.Denied, nil
 			if a.masked == nil { // the reason may repeat an unknown name
 				audits[i].Detail = appendReason(audits[i].Detail, why.missing)
+			}
+			if c.Mutation != nil {
+				audits[i].Detail = name.ElideCredentials(audits[i].Detail, apierror.Inputs(c.Mutation))
 			}
 		default:
 			audits[i].Decision = fsm.Failed

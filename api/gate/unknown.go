@@ -1,6 +1,8 @@
 package gate
 
 import (
+	"context"
+	"path"
 	"slices"
 	"strings"
 
@@ -15,25 +17,28 @@ import (
 // which names exist.
 const unknownName = "?"
 
-// keepsNames lists the actions whose names are always recorded.
-var keepsNames = []policy.Action{
-	// These create the name.
-	policy.VaultCreate, policy.UserCreate, policy.PolicyPut, policy.IssuerPut, policy.SinkPut,
+// creates lists the actions that name a new object. The name is recorded unless the call is rejected.
+var creates = []policy.Action{
+	policy.VaultCreate, policy.UserCreate, policy.PolicyPut, policy.IssuerPut, policy.SinkPut, policy.SinkTry,
 	policy.ClusterJoinToken,
-	// These name a sink that is about to be created.
-	policy.SinkTry, policy.SinkConfirm, policy.SinkCancel,
-	// These take references from a job's configuration.
-	policy.Inject, policy.Open, policy.Lease, policy.Connect, policy.Consume, policy.Watch,
+}
+
+// configures lists the actions whose detail text quotes free-form settings, such as a host. The
+// detail is recorded unless the call is rejected.
+var configures = []policy.Action{policy.IssuerPut, policy.RotationSet, policy.LeaseRolePut}
+
+func knowsVault(store *fsm.Store, vault string) bool {
+	return store.Index(fsm.ObjVault(vault)) != 0 || store.IsVaultDeleted(vault)
 }
 
 // auditName returns the name under which a subject is recorded, and whether all that it names exists.
 func auditName(store *fsm.Store, t *Subject) (recorded string, known bool) {
-	if slices.Contains(keepsNames, t.Action) {
+	// These names come from a stored pipeline, or from a stored change of a sink.
+	if t.Granted || t.Action == policy.SinkConfirm || t.Action == policy.SinkCancel {
 		return t.Name, true
 	}
-	hasVault := func(v string) bool { return store.Index(fsm.ObjVault(v)) != 0 || store.IsVaultDeleted(v) }
 	vault := t.Resource.Vault()
-	known = vault == "" || hasVault(vault)
+	known = vault == "" || knowsVault(store, vault)
 	kind, rest, _ := strings.Cut(t.Name, "/")
 	if t.Resource.Kind() != "" && vault != "" && kind == vault { // VAULT or VAULT/PATH
 		if !known {
@@ -44,9 +49,9 @@ func auditName(store *fsm.Store, t *Subject) (recorded string, known bool) {
 	exists := true
 	switch first, _, nested := strings.Cut(rest, "/"); kind {
 	case "workload", "binding":
-		exists = hasVault(first)
+		exists = knowsVault(store, first)
 	case "vault": // its key
-		exists = hasVault(rest)
+		exists = knowsVault(store, rest)
 	case "node":
 		exists = store.Index(fsm.ObjMember(rest)) != 0
 	case "user", "issuer", "sink":
@@ -68,20 +73,65 @@ type maskedSubject struct{ name, detail string }
 func (a *Attempt) findUnknown() {
 	a.masked = nil
 	for i := range a.Subjects {
-		t := &a.Subjects[i]
-		recorded, known := auditName(a.Store, t)
-		detail := "" // it may repeat the unknown name
-		if known {
-			if t.About == "" || a.Store.Index(t.About) != 0 {
-				continue
-			}
-			detail = strings.Replace(t.Detail, t.About, t.About[:strings.LastIndex(t.About, "/")+1]+unknownName, 1)
+		if t := &a.Subjects[i]; !slices.Contains(creates, t.Action) {
+			a.maskUnknown(t)
 		}
-		if a.masked == nil {
-			a.masked = map[*Subject]maskedSubject{}
-		}
-		a.masked[t] = maskedSubject{recorded, detail}
 	}
+}
+
+// maskRejected adds to a.masked what only an accepted call may record. A rule that denies a caller
+// who has the permission objects to the settings, so its record keeps them if keepSettings is set.
+func (a *Attempt) maskRejected(keepSettings bool) {
+	if a.signed != nil {
+		a.signed.claims = nil // the signed statement quotes the request's names
+	}
+	for i := range a.Subjects {
+		t := &a.Subjects[i]
+		if slices.Contains(creates, t.Action) {
+			a.maskUnknown(t)
+		}
+		if _, masked := a.masked[t]; !masked && !keepSettings && slices.Contains(configures, t.Action) {
+			a.mask(t, t.Name, "")
+		}
+	}
+}
+
+func (a *Attempt) maskUnknown(t *Subject) {
+	if recorded, known := auditName(a.Store, t); !known {
+		a.mask(t, recorded, "") // the detail may repeat the unknown name
+		return
+	}
+	detail := t.Detail
+	for _, object := range t.About {
+		vault, isVault := strings.CutPrefix(object, fsm.ObjVault(""))
+		if a.Store.Index(object) != 0 || isVault && a.Store.IsVaultDeleted(vault) {
+			continue
+		}
+		unknown := path.Base(object)
+		if i := strings.LastIndex(detail, unknown); i >= 0 {
+			detail = detail[:i] + unknownName + detail[i+len(unknown):]
+		}
+		a.mask(t, t.Name, detail)
+	}
+}
+
+func (a *Attempt) mask(t *Subject, recorded, detail string) {
+	if a.masked == nil {
+		a.masked = map[*Subject]maskedSubject{}
+	}
+	a.masked[t] = maskedSubject{recorded, detail}
+}
+
+// AuditCreated repeats a long-running call if a name that it recorded as unknown has been created
+// since, so that the audit log names it. Call it after reading the state, and before sending
+// anything. It returns the result to use from now on.
+func (g *Gate) AuditCreated(ctx context.Context, res *Result, c *Call) (*Result, error) {
+	for t := range res.masked {
+		if _, known := auditName(res.Store, t); known {
+			return g.Do(ctx, c)
+		}
+	}
+	return res, nil
 }
 
 // subjectNames returns some of the call's names, as examples for a count of rejected calls.
@@ -93,8 +143,8 @@ func (a *Attempt) subjectNames() []string {
 	return list
 }
 
-// KnownPrincipal returns a principal's name for the detail text of an audit record.
-func (g *Gate) KnownPrincipal(principal string) string {
-	recorded, _ := auditName(g.node.Store(), &Subject{Name: principal})
+// KnownName returns the name of a principal or a sink, such as user/alice, for an audit record.
+func (g *Gate) KnownName(full string) string {
+	recorded, _ := auditName(g.node.Store(), &Subject{Name: full})
 	return recorded
 }

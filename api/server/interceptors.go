@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"runtime/debug"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc"
@@ -92,7 +93,7 @@ func (s *Server) interceptUnary(
 		defer endCall()
 	}
 	if out, err = handler(gate.WithRequest(ctx, info.FullMethod, req), req); err != nil {
-		return nil, err
+		return nil, apierror.ElideInput(err, req)
 	}
 	return outgoingOf(ctx, out), nil
 }
@@ -117,7 +118,23 @@ func (s *Server) interceptStream(
 	if !strings.HasPrefix(info.FullMethod, "/hizo.") {
 		stream = publicStream{stream, s.unauthenticated.cpu}
 	}
-	return handler(srv, stream)
+	recording := &recordingStream{ServerStream: stream}
+	err = handler(srv, recording)
+	return apierror.ElideInput(err, recording.request.Load())
+}
+
+// recordingStream remembers the last request of a stream.
+type recordingStream struct {
+	grpc.ServerStream
+	request atomic.Value // a handler may receive in a goroutine that outlives it
+}
+
+func (r *recordingStream) RecvMsg(m any) error {
+	err := r.ServerStream.RecvMsg(m)
+	if err == nil {
+		r.request.Store(m)
+	}
+	return err
 }
 
 // reportPanic logs where a handler panicked. It does not log the value of the panic, which may

@@ -1,7 +1,9 @@
 package web
 
 import (
+	"maps"
 	"net/http"
+	"slices"
 
 	"google.golang.org/genproto/googleapis/rpc/errdetails"
 	"google.golang.org/grpc/codes"
@@ -72,6 +74,7 @@ type problemView struct {
 
 // fail writes an error response.
 func (r *request) fail(err error) {
+	err = apierror.Elide(err, slices.Concat(slices.Collect(maps.Values(r.Form))...))
 	if isTransient(err) {
 		// Make the browser reconnect, because only new connections are forwarded to the current
 		// leader.

@@ -4,14 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"flag"
-	"fmt"
-	"io/fs"
-	"log/slog"
-	"maps"
-	"os"
 	"os/exec"
-	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -20,11 +13,9 @@ import (
 
 	"github.com/hizo/hizo/api"
 	"github.com/hizo/hizo/api/apitest"
-	"github.com/hizo/hizo/api/gate"
 	"github.com/hizo/hizo/cluster/rotate"
 	"github.com/hizo/hizo/cluster/target"
 	"github.com/hizo/hizo/cluster/target/generated"
-	"github.com/hizo/hizo/transport/limit"
 )
 
 var pasteCanaries = flag.Bool("pasted", false, "paste a canary into every argument and flag")
@@ -34,15 +25,11 @@ var pasteCanaries = flag.Bool("pasted", false, "paste a canary into every argume
 var storedInput = []string{
 	"--reason", "--execution",
 	// names that are being created
-	"vault create <name>", "user create <name>", "auth issuer put <name>",
-	"audit sink put <name>", "cluster join-token --node",
+	"vault create <name>", "user create <name>", "auth issuer put <name>", "cluster join-token --node",
 	// settings and grants
 	"rotation set --field", "auth issuer put --audience", "auth id-token allow <audience>",
-	"auth id-token disallow <audience>",
+	"secret annotate --owner", "secret annotate --description",
 }
-
-// echoedInput lists the arguments and flags that are printed in full, but must not be stored.
-var echoedInput = []string{"run <command> ...", "scan --vault"}
 
 // notPasted lists the commands that get no canary, with the reason.
 var notPasted = map[string]string{
@@ -65,11 +52,6 @@ var moreFlags = map[string]string{
 	"user create": "--no-password", "login": "--password-stdin", "auth issuer put": "--github",
 }
 
-// A canary is a valid name of every kind, and looks like an API key.
-const canaryFormat = "sk-c4n4ry%04dq7w3e9r5t1y8u2"
-
-var canaries = regexp.MustCompile(`c4n4ry(\d{4})`)
-
 // paste is a command line with a canary in one argument or flag.
 type paste struct {
 	command, input string
@@ -77,10 +59,10 @@ type paste struct {
 }
 
 // pastes returns a paste for each argument and flag of a command and of its subcommands.
-func pastes(n *kong.Node, list []paste) []paste {
+func pastes(n *kong.Node, canaries *apitest.Canaries, list []paste) []paste {
 	for _, child := range n.Children {
 		if !child.Hidden && notPasted[child.Path()] == "" {
-			list = pastes(child, list)
+			list = pastes(child, canaries, list)
 		}
 	}
 	if len(n.Children) > 0 {
@@ -105,7 +87,7 @@ func pastes(n *kong.Node, list []paste) []paste {
 		for _, v := range values {
 			text := cmp.Or(validInput[n.Path()+" "+v.Name], validInput[v.Name], "x")
 			if v == pasted {
-				text = fmt.Sprintf(canaryFormat, len(list))
+				text = canaries.New()
 			} else if !v.Required && (v.Flag != nil || pasted.Flag != nil || v.Position > pasted.Position) {
 				continue
 			}
@@ -128,14 +110,9 @@ func TestPastedValuesAreNotStored(t *testing.T) {
 		t.Skip("starts hundreds of processes: run make e2e SUITE=pasted")
 	}
 	t.Parallel()
-	log, err := os.Create(filepath.Join(t.TempDir(), "log"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { _ = log.Close() })
+	canaries := apitest.NewCanaries(t)
 	r := newReader(t, false, func(o *apitest.Options) {
-		o.Logger = slog.New(slog.NewTextHandler(log, &slog.HandlerOptions{Level: slog.LevelDebug}))
-		o.Limits.Rates.Denials = limit.Rate{Every: 1, Burst: 1 << 20} // a record for each rejection
+		canaries.Configure(o)
 		configure := o.Configure
 		o.Configure = func(c *api.Config) {
 			configure(c)
@@ -147,17 +124,8 @@ func TestPastedValuesAreNotStored(t *testing.T) {
 		hizo rotation set ml/db --target generated --every 720h`)
 	parser, err := newParser(&grammar{})
 	r.must(err)
-	list := pastes(parser.Model.Node, nil)
+	list := pastes(parser.Model.Node, canaries, nil)
 
-	found := map[int][]string{}
-	search := func(place string, text []byte) {
-		for _, m := range canaries.FindAllSubmatch(text, -1) {
-			var i int
-			if _, _ = fmt.Sscanf(string(m[1]), "%04d", &i); !slices.Contains(found[i], place) {
-				found[i] = append(found[i], place)
-			}
-		}
-	}
 	node := r.cluster.Leader()
 	for _, p := range list {
 		var stderr bytes.Buffer
@@ -171,35 +139,22 @@ func TestPastedValuesAreNotStored(t *testing.T) {
 			r.cluster.Await("the watch", func() bool { return len(done) > 0 || node.Store().AuditSize() > records })
 			_ = cmd.Process.Kill()
 		}
-		if <-done != nil && !slices.Contains(echoedInput, p.command+" "+p.input) {
-			search("the error", stderr.Bytes())
+		if <-done != nil {
+			canaries.Search("the error", stderr.Bytes())
 		}
 	}
 	r.prepare("hizo secret list ml") // the login has lasted
 
-	keys, err := node.Keyring()
-	r.must(err)
-	for record, err := range node.Store().AuditRecords(0, node.Store().AuditSize()) {
-		r.must(err)
-		private, err := gate.OpenPrivate(keys, record)
-		r.must(err)
-		search("the audit log", fmt.Append(nil, record, private))
-	}
-	search("the node's log", []byte(textOf(t, log.Name())))
-	r.cluster.Kill(node)
-	r.must(filepath.WalkDir(node.Dir, func(path string, d fs.DirEntry, err error) error {
-		if err == nil && d.Type().IsRegular() {
-			search("the data directory", []byte(textOf(t, path)))
-		}
-		return err
-	}))
+	canaries.SearchCluster(r.cluster)
 
 	unused := slices.Clone(storedInput)
-	for _, i := range slices.Sorted(maps.Keys(found)) {
-		p := list[i]
+	for i, p := range list {
+		if len(canaries.Places(i)) == 0 {
+			continue
+		}
 		excepts := func(e string) bool { return e == p.input || e == p.command+" "+p.input }
 		if unused = slices.DeleteFunc(unused, excepts); !slices.ContainsFunc(storedInput, excepts) {
-			t.Errorf("%s %s: the canary is in %s", p.command, p.input, strings.Join(found[i], ", "))
+			t.Errorf("%s %s: the canary is in %s", p.command, p.input, strings.Join(canaries.Places(i), ", "))
 		}
 	}
 	if len(unused) > 0 {

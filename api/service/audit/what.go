@@ -46,7 +46,7 @@ func (s *Service) What(ctx context.Context, asked *hizov1.WhatRequest) (*hizov1.
 	}
 	detail := "what a principal got" // omit the caller's input, which may be a secret pasted by mistake
 	if kind, _, _ := strings.Cut(req.Principal, "/"); kind == "user" || kind == "workload" || kind == "node" {
-		detail = fmt.Sprintf("what %+.100q got", s.gate.KnownPrincipal(req.Principal))
+		detail = fmt.Sprintf("what %+.100q got", s.gate.KnownName(req.Principal))
 	}
 	q, err := s.beginRequest(ctx, t, detail, req, asked.GetContinuation(), req.Principal, req.Claim)
 	if err == nil && req.Before == 0 {

@@ -27,7 +27,7 @@ func (s *Service) Get(ctx context.Context, req *hizov1.GetIdentityRequest) (*hiz
 	if p.Kind == name.KindUser {
 		t, entity = gate.OnSystem(policy.UserList), "User::"
 	}
-	call := &gate.Call{Subjects: []gate.Subject{t}, Detail: "what " + s.gate.KnownPrincipal(p.String()) + " holds"}
+	call := &gate.Call{Subjects: []gate.Subject{t}, Detail: "what " + s.gate.KnownName(p.String()) + " holds"}
 	return gate.Read(ctx, s.gate, call, func(res *gate.Result) (*hizov1.GetIdentityResponse, error) {
 		if res.Store.Index(gate.ObjPrincipal(p)) == 0 {
 			return nil, apierror.NotFound("%s not found: `hizo user list` and `hizo workload list` show the names", p)

@@ -31,7 +31,7 @@ func (s *Service) ListGrants(ctx context.Context, req *hizov1.ListGrantsRequest)
 		action = policy.WorkloadList
 	}
 	list := &gate.Call{
-		Subjects: []gate.Subject{gate.OnSystem(action)}, Detail: "what " + s.gate.KnownPrincipal(p.String()) + " made",
+		Subjects: []gate.Subject{gate.OnSystem(action)}, Detail: "what " + s.gate.KnownName(p.String()) + " made",
 	}
 	return gate.Read(ctx, s.gate, list, func(res *gate.Result) (*hizov1.ListGrantsResponse, error) {
 		if p.Kind == name.KindNode || res.Store.Index(gate.ObjPrincipal(p)) == 0 {

@@ -39,7 +39,7 @@ func (s *Service) Stop(ctx context.Context, req *hizov1.StopIdentityRequest) (*h
 			if err != nil {
 				return nil, err
 			}
-			t.Detail = "once without grace: " + p.String() + " was stopped"
+			t.Detail, t.About = "once without grace: "+p.String()+" was stopped", []string{p.String()}
 			subjects = append(subjects, t)
 		}
 		rotate = append(rotate, fsm.RotationRun{Vault: vault, Path: path})

@@ -68,11 +68,12 @@ func (s *Service) SetIDAudience(
 		return nil, apierror.Invalid("ttl_seconds", "an ID token lasts %d to %d seconds", grant.MinIDTokenTTL,
 			grant.MaxIDTokenTTL)
 	}
-	detail := fmt.Sprintf("gets ID tokens of %d s for %s", ttl, audience)
+	detail := fmt.Sprintf("gets ID tokens of %d s", ttl)
 	if req.GetRemove() {
-		detail = "no longer gets ID tokens for " + audience
+		detail = "no longer gets ID tokens"
 	}
-	_, err = s.gate.Do(ctx, &gate.Call{
+	var call *gate.Call
+	call = &gate.Call{
 		Mutation: req, Subjects: []gate.Subject{request.OnPipeline(policy.PipelineGrant, p, detail)},
 		Removes: req.GetRemove(),
 		Body: func(attempt *gate.Attempt) (fsm.Body, error) {
@@ -96,10 +97,12 @@ func (s *Service) SetIDAudience(
 				return nil, apierror.NotFound("the pipeline %s has no audience %s: see `hizo pipeline show %[1]s`", p,
 					audience)
 			}
+			call.Detail = "for " + audience // not earlier: an audience that is rejected may be a pasted value
 			a.MAC, err = attempt.MAC(a)
 			return &a, err
 		},
-	})
+	}
+	_, err = s.gate.Do(ctx, call)
 	return &hizov1.SetIDAudienceResponse{}, err
 }
 
@@ -121,24 +124,25 @@ func (s *Service) IssueIDToken(
 	res, err := s.gate.Do(ctx, &gate.Call{
 		Reason: req.GetExecution(),
 		Prepare: func(attempt *gate.Attempt) (err error) {
-			if run, err = attempt.CallerRun(); err == nil {
-				attempt.Subjects = []gate.Subject{grant.OnOwnPipeline(attempt, run, auditquery.DetailIDToken+audience)}
+			if run, err = attempt.CallerRun(); err != nil {
+				return err
 			}
+			allowed, err := grant.LoadAudiences(attempt, run.Pipeline.Vault, run.Pipeline.Name)
+			recorded := "?" // an unknown audience may be a pasted value
+			ttl = 0
+			if i := slices.IndexFunc(allowed.Audiences, func(a fsm.IDAudience) bool { return a.Name == audience }); i >= 0 {
+				recorded, ttl = audience, allowed.Audiences[i].Seconds
+			}
+			attempt.Subjects = []gate.Subject{grant.OnOwnPipeline(attempt, run, auditquery.DetailIDToken+recorded)}
 			return err
 		},
-		Body: func(attempt *gate.Attempt) (fsm.Body, error) {
-			allowed, err := grant.LoadAudiences(attempt, run.Pipeline.Vault, run.Pipeline.Name)
-			if err != nil {
-				return nil, err
-			}
-			i := slices.IndexFunc(allowed.Audiences, func(a fsm.IDAudience) bool { return a.Name == audience })
-			if i < 0 {
+		Body: func(attempt *gate.Attempt) (_ fsm.Body, err error) {
+			if ttl == 0 {
 				return nil, gate.Deny("the pipeline does not have this audience: ask a SecurityEngineer for `hizo auth id-token allow %s AUDIENCE`", run.Name)
 			}
 			if err := grant.CheckAllowlist(ctx, attempt, run.Pipeline.Vault, outbound.Audience+audience); err != nil {
 				return nil, err
 			}
-			ttl = allowed.Audiences[i].Seconds
 			if iss, key, err = grant.SigningKey(attempt); err != nil {
 				return nil, err
 			}

@@ -75,6 +75,7 @@ func (s *Service) PutBinding(ctx context.Context, req *hizov1.PutBindingRequest)
 	})
 	t := request.OnBinding(policy.BindingPut, record.Name)
 	t.Detail = "workload/" + record.Workload + " by issuer " + record.Issuer
+	t.About = []string{fsm.ObjIssuer(record.Issuer), "workload/" + record.Workload}
 	res, err := s.gate.Do(ctx, &gate.Call{
 		Mutation: req, Subjects: []gate.Subject{t},
 		Object: "issuer " + record.Issuer + " or workload " + record.Workload,

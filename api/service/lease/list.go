@@ -226,7 +226,7 @@ func (s *Service) Get(ctx context.Context, req *hizov1.GetLeaseRequest) (*hizov1
 	}, func(res *gate.Result) (*hizov1.Lease, error) {
 		l, ok := res.Store.Lease(id)
 		if !ok || !visible {
-			return nil, noSuchLease(req.GetId())
+			return nil, noSuchLease()
 		}
 		describe, err := describeFor(res)
 		if err != nil {

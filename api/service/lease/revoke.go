@@ -37,7 +37,7 @@ func (s *Service) Revoke(ctx context.Context, req *hizov1.RevokeLeasesRequest) (
 		}
 		c.Body = func(*gate.Attempt) (fsm.Body, error) {
 			if !visible {
-				return nil, noSuchLease(req.GetId())
+				return nil, noSuchLease()
 			}
 			return body, nil
 		}
@@ -53,7 +53,7 @@ func (s *Service) Revoke(ctx context.Context, req *hizov1.RevokeLeasesRequest) (
 	}
 	if _, err := s.gate.Do(ctx, c); err != nil {
 		if e, ok := errors.AsType[*apierror.Error](err); ok && e.Reason == hizov1.ReasonNotFound && req.GetId() != "" {
-			return nil, noSuchLease(req.GetId())
+			return nil, noSuchLease()
 		}
 		return nil, err
 	}

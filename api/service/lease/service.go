@@ -390,7 +390,7 @@ func (s *Service) Renew(ctx context.Context, req *hizov1.RenewLeaseRequest) (*hi
 		Body: func(a *gate.Attempt) (fsm.Body, error) {
 			have, ok := a.Store.Lease(id)
 			if !ok || !visible {
-				return nil, noSuchLease(req.GetId())
+				return nil, noSuchLease()
 			}
 			if have.Principal != a.Caller.Name {
 				return nil, gate.Deny("only its owner can renew the lease %s", req.GetId())
@@ -403,7 +403,7 @@ func (s *Service) Renew(ctx context.Context, req *hizov1.RenewLeaseRequest) (*hi
 			}
 			role, _, ok := a.Store.LeaseTerms(have.Revision)
 			if !ok {
-				return nil, noSuchLease(req.GetId())
+				return nil, noSuchLease()
 			}
 			if err := a.VerifyMAC(role, role.MAC, fsm.ObjLeaseRole(role.Vault, role.Name)); err != nil {
 				return nil, err
@@ -431,7 +431,7 @@ func (s *Service) Renew(ctx context.Context, req *hizov1.RenewLeaseRequest) (*hi
 	l, ok := res.Store.Lease(id)
 	role, _, known := res.Store.LeaseTerms(l.Revision)
 	if !ok || !known {
-		return nil, noSuchLease(req.GetId())
+		return nil, noSuchLease()
 	}
 	// Extend the database user's expiry only after the renewal has committed, so that the database
 	// user cannot outlive the lease.
@@ -447,8 +447,8 @@ func (s *Service) Renew(ctx context.Context, req *hizov1.RenewLeaseRequest) (*hi
 	return leaseToProto(l), nil
 }
 
-func noSuchLease(id string) error {
-	return apierror.NotFound("lease %s not found: it has expired, was revoked, or never existed", id)
+func noSuchLease() error {
+	return apierror.NotFound("lease not found: it has expired, was revoked, or never existed")
 }
 
 // expiredIfRevoking converts a CONFLICT error, which means that the lease is being revoked, to an

@@ -129,11 +129,11 @@ func identitySubjects(p name.PipelineName, add, remove []string) []gate.Subject 
 	var out []gate.Subject
 	for _, id := range add {
 		out = append(out, request.OnPipeline(policy.PipelineGrant, p, "is run by "+id))
-		out[len(out)-1].About = id
+		out[len(out)-1].About = []string{id}
 	}
 	for _, id := range remove {
 		out = append(out, request.OnPipeline(policy.PipelineGrant, p, "is no longer run by "+id))
-		out[len(out)-1].About = id
+		out[len(out)-1].About = []string{id}
 	}
 	return out
 }

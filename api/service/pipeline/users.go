@@ -41,7 +41,7 @@ func (s *Service) SetUsers(ctx context.Context, req *hizov1.SetUsersRequest) (*h
 		}
 		t := request.OnPipeline(policy.PipelineGrant, p, detail+u.String())
 		if u.Kind == name.KindUser {
-			t.About = u.String()
+			t.About = []string{u.String()}
 		}
 		users, subjects = append(users, u), append(subjects, t)
 	}

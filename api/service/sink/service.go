@@ -96,7 +96,12 @@ func (s *Service) TestSink(ctx context.Context, req *hizov1.TestSinkRequest) (*h
 		return nil, err
 	}
 	var tried fsm.Sink
-	call := &gate.Call{Subjects: []gate.Subject{t}}
+	call := &gate.Call{Prepare: func(a *gate.Attempt) error {
+		// A test creates no sink, so the record has the destination, but no new name.
+		a.Subjects = []gate.Subject{t}
+		a.Subjects[0].Name = s.gate.KnownName(t.Name)
+		return nil
+	}}
 	call.Body = func(*gate.Attempt) (_ fsm.Body, err error) {
 		if tried, err = s.validateSink(req.GetSink(), credential); err == nil {
 			call.Detail = sink.DescribeSink(tried)

@@ -76,6 +76,7 @@ func (s *Service) changeShare(
 	}
 	t := gate.OnVault(action, n.Vault)
 	t.Detail = grant.SharedResource(n) + " with " + n.With
+	t.About = []string{fsm.ObjVault(n.With)}
 	return s.gate.Do(ctx, &gate.Call{
 		Mutation: req, Subjects: []gate.Subject{t}, Object: "share of " + t.Detail,
 		Body: func(a *gate.Attempt) (fsm.Body, error) { return body(a, n) },

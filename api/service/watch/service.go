@@ -458,6 +458,12 @@ func (k *watch) filterEvents(ctx context.Context, events []fsm.Event) ([]*hizov1
 	if err != nil {
 		return nil, err
 	}
+	// A watch may begin before its vault exists. It is then audited without the vault's name.
+	res, err := k.s.gate.AuditCreated(ctx, k.result, k.call)
+	if err != nil {
+		return nil, err
+	}
+	k.result = res
 	if err := k.trackAccess(a); err != nil {
 		return nil, err
 	}

@@ -6,12 +6,12 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"unicode"
 
 	"github.com/alecthomas/kong"
 
 	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/name"
 )
 
 // Exit codes.
@@ -40,7 +40,7 @@ func (s *Session) Fail(err error) int {
 		text, code = s.interrupted()
 	}
 	if e, ok := errors.AsType[*client.Error](err); code == ExitLocalError || ok && echoesInput[e.Reason] {
-		text = elideCredentials(text, s.Args)
+		text = s.Elide(text)
 	}
 	if mayContainUntrustedText(err) {
 		text = Printable(text)
@@ -59,36 +59,16 @@ var echoesInput = map[string]bool{
 	hizov1.ReasonInvalid: true, hizov1.ReasonNotFound: true, hizov1.ReasonPermissionDenied: true,
 }
 
-// minCredential is the length of the shortest run of letters and digits that is taken for random.
-const minCredential = 20
-
-// elideCredentials shortens the quotations of arguments that look like a generated credential. An
-// error often ends up in a CI log, which the command line with its expanded variables does not.
-// Paths, URLs and references are not shortened. Nor is a password that looks like a name.
-func elideCredentials(text string, args []string) string {
-	separates := func(r rune) bool { return r > unicode.MaxASCII || !unicode.IsLetter(r) && !unicode.IsDigit(r) }
-	for _, arg := range args {
+// Elide shortens the quotations of arguments that look like a generated credential. A message often
+// ends up in a CI log, which the command line with its expanded variables does not.
+func (s *Session) Elide(text string) string {
+	inputs := slices.Clone(s.Args)
+	for i, arg := range inputs {
 		if _, value, ok := strings.Cut(arg, "="); ok && strings.HasPrefix(arg, "-") {
-			arg = value
-		}
-		if first, _, isPath := strings.Cut(arg, "/"); isPath && strings.ToLower(first) == first {
-			continue
-		}
-		words := strings.FieldsFunc(arg, separates)
-		if !slices.ContainsFunc(words, func(w string) bool {
-			return len(w) >= minCredential && strings.ContainsFunc(w, unicode.IsDigit) &&
-				strings.ContainsFunc(w, unicode.IsLetter)
-		}) {
-			continue
-		}
-		// Work on words, because an error may quote only the start or a part of the argument.
-		for _, word := range strings.FieldsFunc(text, separates) {
-			if len(word) >= 8 && strings.Contains(arg, word) {
-				text = strings.Replace(text, word, word[:3]+"…", 1)
-			}
+			inputs[i] = value
 		}
 	}
-	return text
+	return name.ElideCredentials(text, inputs)
 }
 
 // mayContainUntrustedText reports whether err can contain text that other users wrote. That applies

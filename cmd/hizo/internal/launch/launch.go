@@ -69,7 +69,7 @@ func CannotStart(s *cli.Session, command string, err error) error {
 	} else if strings.Contains(command, " ") {
 		check += ": its arguments are separate words, not in the same quotes"
 	}
-	s.Note("hizo: cannot run %q: %v: %s", command, err, check)
+	s.Note("hizo: cannot run %q: %v: %s", s.Elide(command), err, s.Elide(check))
 	if errors.Is(err, exec.ErrNotFound) || errors.Is(err, fs.ErrNotExist) {
 		return &cli.ExitError{Code: exitNotFound}
 	}

@@ -30,6 +30,11 @@ func (c *reportCmd) Run(s *cli.Session, cl *client.Client) error {
 			return cli.UsageError(errors.New("--output: the file name must end in .html, .json or .csv"))
 		}
 	}
+	if c.Trust != "" { // a wrong path is the user's mistake, not a gap to write into the report
+		if _, err := cli.ReadTrust(c.Trust); err != nil {
+			return err
+		}
+	}
 	r, err := report.Collect(s.Ctx, cl, report.Request{
 		Vault: c.Vault, TimeRange: c.TimeRange, Verify: func() (audit.Report, error) { return c.verify(s) },
 	})

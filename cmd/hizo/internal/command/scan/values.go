@@ -92,7 +92,7 @@ func addVault(s *cli.Session, known *leaks.Known, where cli.VaultPrefix) error {
 		return err
 	}
 	s.Note("Revealing all versions in %s. The audit log records each reveal under your name, with the reason %q.",
-		where.Text, purpose)
+		s.Elide(where.Text), purpose)
 	var denial error
 	for req := (&hizov1.ListSecretsRequest{Vault: where.Vault, Prefix: where.Prefix, Reason: purpose}); ; {
 		page, err := cl.Secrets().List(s.Ctx, req)
