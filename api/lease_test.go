@@ -473,7 +473,7 @@ func leaseTakesARight(t *testing.T, l *leases) {
 	}
 	for who, s := range map[string]*apitest.Session{"its owner": l.train, "an engineer": l.Engineer} {
 		_, err := s.Leases().Revoke(ctx, &hizov1.RevokeLeasesRequest{Id: got.Id})
-		if apitest.Reason(err) != hizov1.ReasonNotFound || !strings.Contains(fmt.Sprint(err), got.Id) {
+		if apitest.Reason(err) != hizov1.ReasonNotFound || !strings.Contains(fmt.Sprint(err), "lease not found") {
 			t.Errorf("a lease that is gone, revoked by %s: %v", who, err)
 		}
 		if _, err := s.Leases().Get(ctx,

@@ -65,7 +65,8 @@ var missingObjects = []struct{ service, methods, request, want string }{
 	{"Key", "RotateVault", `"vault":"x"`, "vault x"},
 	{"Key", "Rotate SetKeySchedule", `"subject":"vault/x"`, "vault x"},
 	{"Lease", "GetRole DeleteRole", `"vault":"ml","name":"x"`, "lease role ml/x"},
-	{"Lease", "Get Renew Revoke", `"id":"` + strings.Repeat("1", 32) + `"`, "lease 1111"},
+	// A lease ID looks like an API key, so the error must not quote it.
+	{"Lease", "Get Renew Revoke", `"id":"` + strings.Repeat("1", 32) + `"`, "lease not found"},
 	{"Lease", "Issue", `"vault":"ml","role":"x","execution_key":"$KEY"`, "lease role ml/x"},
 	{"Passkey", "CreateLink", `"user":"x","passkey":true,"code_hash":"` + strings.Repeat("A", 43) + `="`, "user x"},
 	{"Passkey", "GetPasskeys", `"user":"x"`, "user x"},
