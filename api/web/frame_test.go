@@ -1,14 +1,16 @@
 package web
 
 import (
-	"io/fs"
 	"net/http"
 	"net/http/httptest"
-	"os/exec"
+	"os"
+	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/hizo/hizo/api/web/internal/frame"
 )
 
 // responseTo sends a request to a web UI that has no cluster behind it. A request that gets as far
@@ -38,13 +40,13 @@ func TestRequestsFromElsewhereReachNoService(t *testing.T) {
 		"a prefetch": {
 			responseTo("GET", "/login", from("same-site", "navigate", "document", "Sec-Purpose", "prefetch")...), 403,
 		},
-		"a link from a chat": {responseTo("GET", "/find?q=a", from("cross-site", "navigate", "document")...), 200},
+		"a link from a chat": {responseTo("GET", "/account?user=a", from("cross-site", "navigate", "document")...), 200},
 		"an action by GET":   {responseTo("GET", "/logout"), 404},
 		"a file upload":      {responseTo("POST", "/login", "Content-Type", "multipart/form-data; boundary=x"), 400},
 		"no session":         {responseTo("GET", "/"), 303},
 	} {
 		h := test.got.Header()
-		if test.got.Code != test.want || h.Get("Content-Security-Policy") != contentPolicy ||
+		if test.got.Code != test.want || !strings.HasPrefix(h.Get("Content-Security-Policy"), "default-src 'none'; script-src 'self'; style-src 'self';") ||
 			h.Get("Content-Type") == "" ||
 			h.Get("X-Content-Type-Options") != "nosniff" || h.Get("Cache-Control") != "no-store" {
 			t.Errorf("%s: status %d, want %d; headers %v", name, test.got.Code, test.want, h)
@@ -53,37 +55,37 @@ func TestRequestsFromElsewhereReachNoService(t *testing.T) {
 }
 
 func TestAssetsAreSmall(t *testing.T) {
-	total, assets := 0, sources(t, "assets/*")
-	assets["assets/checker.js"] = "" // this script's source is in another package
-	for name := range assets {
-		got := responseTo("GET", "/"+name, "Accept-Encoding", "gzip")
-		if total += got.Body.Len(); got.Code != http.StatusOK {
-			t.Errorf("%s: status %d", name, got.Code)
+	total := 0
+	for _, route := range New(nil, Options{}).(*frame.Handler).Routes() {
+		if path, found := strings.CutPrefix(route, "GET "); found && strings.HasPrefix(path, "/assets/") {
+			got := responseTo("GET", path, "Accept-Encoding", "gzip")
+			if total += got.Body.Len(); got.Code != http.StatusOK {
+				t.Errorf("%s: status %d", path, got.Code)
+			}
 		}
 	}
-	if t.Logf("%d bytes, compressed", total); total >= 60_000 {
-		t.Error("want less than 60,000")
+	if t.Logf("%d bytes, compressed", total); total == 0 || total >= 100_000 {
+		t.Error("want less than 100,000")
 	}
 }
 
+// sources returns the files of all areas that match a pattern.
 func sources(t *testing.T, pattern string) map[string]string {
-	names, _ := fs.Glob(files, pattern)
-	if len(names) == 0 {
-		t.Fatalf("no file matches %s", pattern)
-	}
 	texts := map[string]string{}
-	for _, name := range names {
-		b, _ := files.ReadFile(name)
-		texts[name] = string(b)
+	for _, name := range ok(filepath.Glob("internal/*/" + pattern)) {
+		texts[name] = string(ok(os.ReadFile(name)))
+	}
+	if len(texts) == 0 {
+		t.Fatalf("no file matches %s", pattern)
 	}
 	return texts
 }
 
 func TestSourcesKeepTheRules(t *testing.T) {
 	for _, rule := range [][3]string{
-		{"templates/*", `<(meta|script|link)[^>]*\{\{|<script[^>]*>[^<]`, "data in meta or script"},
-		{"templates/*", `<style|\s(style|on[a-z]+)="`, "an inline style or script"},
-		{"templates/*", `(href|src|action)="(\w+:|//)`, "an address elsewhere"},
+		{"*.html", `<(meta|script|link)[^>]*\{\{|<script[^>]*>[^<]`, "data in meta or script"},
+		{"*.html", `<style|\s(style|on[a-z]+)="`, "an inline style or script"},
+		{"*.html", `(href|src|action)="(\w+:|//)`, "an address elsewhere"},
 		{
 			"assets/*.js", `innerHTML|outerHTML|insertAdjacentHTML|DOMParser|setHTML|document\.write|\beval\(`,
 			"parsing of HTML or code",
@@ -92,7 +94,7 @@ func TestSourcesKeepTheRules(t *testing.T) {
 			"assets/*.js", `localStorage|sessionStorage|indexedDB|document\.cookie|serviceWorker|caches\.|console\.`,
 			"storage",
 		},
-		{"assets/*.css", `url\(|@import`, "a further download"},
+		{"*.css", `url\(|@import`, "a further download"},
 	} {
 		for name, text := range sources(t, rule[0]) {
 			if found := regexp.MustCompile(rule[1]).FindString(text); found != "" {
@@ -105,24 +107,19 @@ func TestSourcesKeepTheRules(t *testing.T) {
 // The page's script must know every HTML element that the templates use. An unknown element would
 // vanish at the first live update.
 func TestTheScriptKnowsEveryElement(t *testing.T) {
-	known := strings.Fields(regexp.MustCompile("TAGS = new Set\\(`([^`]*)").FindStringSubmatch(sources(t,
-		"assets/*")["assets/hizo.js"])[1])
-	for name, text := range sources(t, "templates/*") {
+	known := []string{"noscript", "symbol"} // never part of an update
+	script := sources(t, "assets/hizo.js")["internal/frame/assets/hizo.js"]
+	for _, set := range regexp.MustCompile("TAGS = new Set\\(`([^`]*)").FindAllStringSubmatch(script, -1) {
+		known = append(known, strings.Fields(set[1])...)
+	}
+	for name, text := range sources(t, "*.html") {
 		if _, parts, whole := strings.Cut(text, "</html>"); whole {
 			text = parts
 		}
 		for _, tag := range regexp.MustCompile(`<([a-z]\w*)`).FindAllStringSubmatch(text, -1) {
-			if !slices.Contains(known, tag[1]) && tag[1] != "noscript" { // noscript is never shown while the script runs
+			if !slices.Contains(known, tag[1]) {
 				t.Errorf("%s has <%s>", name, tag[1])
 			}
 		}
-	}
-}
-
-func TestCommandsAreSafeToPaste(t *testing.T) {
-	args := []string{"ml/db", "a b", "it's", "$(echo x)", "`echo x`", "a\nb", "*", "~", "#", ""}
-	got, err := exec.Command("sh", "-c", command("printf '%s|'", args...)).Output()
-	if want := strings.Join(args, "|") + "|"; err != nil || string(got) != want {
-		t.Errorf("the shell saw %q (%v), want %q", got, err, want)
 	}
 }

@@ -2,6 +2,7 @@ package web
 
 import (
 	"bufio"
+	"context"
 	"io"
 	"net"
 	"net/http"
@@ -9,6 +10,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/fstest"
 	"time"
 
 	"google.golang.org/grpc"
@@ -17,24 +19,27 @@ import (
 	"github.com/hizo/hizo/api/apitest"
 	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/web/internal/frame"
 	"github.com/hizo/hizo/cluster/clustertest"
 )
 
+const requestField = "request-id"
+
 // loadVaults loads a test screen that lists the vaults. It also makes a call that is denied, and
 // attempts a mutation.
-func loadVaults(r *request) (page, error) {
-	_, rejected := hizov1.NewAuditServiceClient(r.conn).Search(r.ctx, &hizov1.SearchRequest{})
-	_, _ = hizov1.NewAuthServiceClient(r.conn).Logout(client.WithRequestID(r.ctx, client.NewRequestID()),
+func loadVaults(r *frame.Request) (frame.Page, error) {
+	_, rejected := hizov1.NewAuditServiceClient(r.Conn).Search(r.Ctx, &hizov1.SearchRequest{})
+	_, _ = hizov1.NewAuthServiceClient(r.Conn).Logout(client.WithRequestID(r.Ctx, client.NewRequestID()),
 		&hizov1.LogoutRequest{})
-	list, err := hizov1.NewVaultServiceClient(r.conn).ListVaults(r.ctx, &hizov1.ListVaultsRequest{})
-	return page{Data: "audit " + reasonOf(rejected) + list.String()}, err
+	list, err := hizov1.NewVaultServiceClient(r.Conn).ListVaults(r.Ctx, &hizov1.ListVaultsRequest{})
+	return frame.Page{Data: "audit " + frame.ReasonOf(rejected) + list.String()}, err
 }
 
 // site is a node whose web UI includes the loadVaults screen, with a session for the
 // SecurityEngineer bob.
 type site struct {
 	*apitest.Cluster
-	h       *handler
+	h       *frame.Handler
 	origin  string
 	browser http.Client
 	session *http.Cookie
@@ -60,16 +65,15 @@ func startSite(t *testing.T, clock *clustertest.Clock, configure ...func(*api.Co
 	s.Cluster = apitest.Start(t, apitest.Options{Options: clustertest.Options{Nodes: 1, Clock: clock},
 		Configure: func(c *api.Config) {
 			c.Web = &api.WebConfig{Origin: s.origin, Handler: func(conn grpc.ClientConnInterface) http.Handler {
-				s.h = New(conn, Options{Name: "localhost"}).(*handler)
+				s.h = New(conn, Options{Name: "localhost"}).(*frame.Handler)
 				return s.h
 			}}
 			for _, f := range configure {
 				f(c)
 			}
 		}})
-	_, err = s.h.templates.New("vaults").Parse(`<p id="vaults" data-live>{{.}}</p>`)
-	s.check(err)
-	s.h.screen("/vaults", screen{template: "vaults", load: loadVaults, live: true})
+	s.h.Templates(fstest.MapFS{"test.html": {Data: []byte(`{{define "names"}}<p id="vaults" data-live>{{.}}</p>{{end}}`)}}, nil)
+	s.h.Screen("/vaults", frame.Screen{Template: "names", Load: loadVaults, Live: true})
 	server := s.Server(s.Leader().ID)
 	go func() { _ = server.ServeWeb(l) }()
 	s.useNewEngineer("bob")
@@ -113,42 +117,58 @@ func (s *site) open(path string) func(string) {
 	}
 }
 
+// slowScreen registers a live screen that renders until its request ends. The channel gets a value
+// when a render begins.
+func (s *site) slowScreen(path string, public bool) chan struct{} {
+	rendering := make(chan struct{}, 4)
+	s.h.Screen(path, frame.Screen{Template: "names", Live: true, Public: public, Load: func(r *frame.Request) (frame.Page, error) {
+		rendering <- struct{}{}
+		<-r.Context().Done()
+		return frame.Page{}, r.Context().Err()
+	}})
+	return rendering
+}
+
+// openInBackground opens the event stream of a screen until ctx is done.
+func (s *site) openInBackground(ctx context.Context, path string) {
+	req, _ := http.NewRequestWithContext(ctx, "GET", s.origin+path, nil)
+	req.AddCookie(s.session)
+	req.Header.Set("Accept", "text/event-stream")
+	go func() {
+		if got, err := http.DefaultClient.Do(req); err == nil {
+			got.Body.Close()
+		}
+	}()
+}
+
 func TestPublicAndPrivateScreensHaveSeparateRenderSlots(t *testing.T) {
 	t.Parallel()
 	s := startSite(t, nil)
 	s.browser.Timeout = 10 * time.Second
-	for path, others := range map[string]chan struct{}{"/vaults": s.h.publicRenders, "/login": s.h.renders} {
-		for range cap(others) {
-			others <- struct{}{}
-		}
-		s.open(path)(`"tree"`)
-		for range cap(others) {
-			<-others
-		}
-	}
+	public, private := s.slowScreen("/public", true), s.slowScreen("/private", false)
+
+	ctx, cancel := context.WithCancel(t.Context())
+	s.openInBackground(ctx, "/public")
+	<-public
+	s.openInBackground(t.Context(), "/private")
+	<-private
+	s.useNewEngineer("carol")
+	s.open("/vaults")(`"tree"`) // takes the second private slot
+	cancel()
+
+	s.openInBackground(t.Context(), "/private")
+	<-private
+	s.open("/login")(`"tree"`)
 }
 
 func TestSlowScreensOfOneUserDoNotStopOtherUsers(t *testing.T) {
 	t.Parallel()
 	s := startSite(t, nil)
-	rendering := make(chan struct{}, 2*maxRenders)
-	s.h.screen("/slow", screen{template: "vaults", live: true, load: func(r *request) (page, error) {
-		rendering <- struct{}{}
-		<-r.Context().Done()
-		return page{}, r.Context().Err()
-	}})
-	bob := *s
-	s.useNewEngineer("carol")
+	rendering := s.slowScreen("/slow", false)
 	for range cap(rendering) {
-		req, _ := http.NewRequestWithContext(t.Context(), "GET", s.origin+"/slow", nil)
-		req.AddCookie(bob.session)
-		req.Header.Set("Accept", "text/event-stream")
-		go func() {
-			if got, err := bob.browser.Do(req); err == nil {
-				got.Body.Close()
-			}
-		}()
+		s.openInBackground(t.Context(), "/slow")
 	}
+	s.useNewEngineer("carol")
 	<-rendering
 	for range 5 { // bob's other screens arrive meanwhile
 		s.open("/vaults")(`"tree"`)
@@ -170,7 +190,7 @@ func TestALinkOfAnotherSiteDoesNotExtendTheSession(t *testing.T) {
 	}
 	clock.Advance(10 * time.Minute)
 	for _, from := range []string{"same-site", "cross-site"} {
-		for path := range s.h.screens {
+		for _, path := range s.h.Screens() {
 			got := s.ask("GET", path, "Sec-Fetch-Site", from, "Sec-Fetch-Mode", "navigate",
 				"Sec-Fetch-Dest", "document")
 			if got.StatusCode != http.StatusOK || got.Header.Get("Refresh") != "" {
@@ -226,7 +246,7 @@ func TestALiveScreenLeavesOneRecordAndEnds(t *testing.T) {
 			if end == "role" {
 				want++ // one more record for the denial that ends the stream
 			}
-			if len(records) != want || !strings.Contains(records[0], "live screen vaults") ||
+			if len(records) != want || !strings.Contains(records[0], "live screen names") ||
 				!strings.HasPrefix(records[1], "audit") {
 				t.Errorf("the screen has left the records %q", records)
 			}

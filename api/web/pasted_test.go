@@ -1,4 +1,4 @@
-package web_test
+package web
 
 import (
 	"bytes"
@@ -24,7 +24,6 @@ import (
 	"github.com/hizo/hizo/api/auth/passkey/passkeytest"
 	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/hizov1"
-	"github.com/hizo/hizo/api/web"
 	"github.com/hizo/hizo/cluster/clustertest"
 	"github.com/hizo/hizo/cluster/rotate"
 	"github.com/hizo/hizo/cluster/target"
@@ -33,27 +32,23 @@ import (
 
 var pasteCanaries = flag.Bool("pasted", false, "paste a canary into every field of every form and link")
 
-// storedFields lists the form fields whose text is meant to be stored, as "PATH FIELD", or as FIELD
-// for all forms.
-var storedFields = []string{
-	"reason", "/cluster/join node", "/secret/grant field", "/secret/policy policy",
-	"/secret/reveal field", // never typed; the passkey signs it, and the encrypted part of the record has the proof
+// pasteRules describes form fields, as "PATH FIELD", or as FIELD for all forms.
+type pasteRules struct {
+	stored []string // fields whose text is meant to be stored
+	// valid holds text for the fields that a page leaves empty. Without it, a form would be rejected
+	// before the canary is sent anywhere. Other fields get "x".
+	valid map[string]string
 }
 
-// validFields holds text for the fields that a page leaves empty, as "PATH FIELD" or FIELD. Without
-// it, a form would be rejected before the canary is sent anywhere. Other fields get "x".
-var validFields = map[string]string{
-	"version": "1", "field": "password", "pipeline": "ml/train", "variable": "A", "user": "bob", "node": "n2",
-	"reference": "hizo://ml/db#password", "fingerprint": strings.Repeat("ab", 32),
-	"text": `permit (principal is Hizo::Workload, action == Hizo::Action::"inject", resource);`,
-}
-
-func must[T any](v T, err error) T {
-	if err != nil {
-		panic(err)
+var storedFields, validFields = func() (stored []string, valid map[string]string) {
+	for _, rules := range []pasteRules{
+		{stored: []string{"reason", "/vaults/create name"}}, overviewFields, secretsFields, secretFields,
+		rotationsFields, pipelinesFields, accessFields, auditFields, clusterFields,
+	} {
+		stored, valid = append(stored, rules.stored...), merge(valid, rules.valid)
 	}
-	return v
-}
+	return stored, valid
+}()
 
 // form is a form or a link, with valid values for its fields.
 type form struct {
@@ -63,6 +58,10 @@ type form struct {
 
 // shape is equal for forms that differ only in their values.
 func (f form) shape() string {
+	if dialog := f.fields.Get("dialog"); dialog != "" { // a dialog is the same over every screen
+		own := slices.DeleteFunc(slices.Sorted(maps.Keys(f.fields)), func(k string) bool { return !strings.HasPrefix(k, "d.") })
+		return "DIALOG " + dialog + "?" + strings.Join(own, "&")
+	}
 	return f.method + " " + f.path + "?" + strings.Join(slices.Sorted(maps.Keys(f.fields)), "&")
 }
 
@@ -84,7 +83,7 @@ func formsIn(page *url.URL, body []byte) (forms []form) {
 			forms = append(forms, form{strings.ToUpper(cmp.Or(method, "get")), u.Path, query})
 		}
 	}
-	for n := range must(html.Parse(bytes.NewReader(body))).Descendants() {
+	for n := range ok(html.Parse(bytes.NewReader(body))).Descendants() {
 		if n.Type == html.ElementNode && n.Data == "a" {
 			add("", attribute(n, "href"), nil)
 		}
@@ -107,6 +106,11 @@ func formsIn(page *url.URL, body []byte) (forms []form) {
 			}
 		}
 		add(attribute(n, "method"), action, fields)
+		for button := range n.Descendants() {
+			if other := attribute(button, "formaction"); other != "" {
+				add(attribute(n, "method"), other, fields)
+			}
+		}
 	}
 	return forms
 }
@@ -124,15 +128,15 @@ func (b *browser) exchange(f form, accept string) (*http.Response, []byte) {
 	if f.method == http.MethodGet {
 		address, body = address+"?"+body, ""
 	}
-	req := must(http.NewRequestWithContext(b.t.Context(), f.method, address, strings.NewReader(body)))
+	req := ok(http.NewRequestWithContext(b.t.Context(), f.method, address, strings.NewReader(body)))
 	req.Header.Set("Accept", accept)
 	req.Header.Set("Content-Type", "application/x-www-form-urlencoded")
 	for _, c := range b.cookies {
 		req.AddCookie(c)
 	}
-	got := must(http.DefaultTransport.RoundTrip(req))
+	got := ok(http.DefaultTransport.RoundTrip(req))
 	defer got.Body.Close()
-	return got, must(io.ReadAll(got.Body))
+	return got, ok(io.ReadAll(got.Body))
 }
 
 // submit sends a form as the page's script does, and signs it if the server asks for the passkey.
@@ -143,17 +147,12 @@ func (b *browser) submit(f form) (got *http.Response, problem string) {
 		f.fields.Set("request-id", client.NewRequestID())
 	}
 	for {
-		var reply struct {
-			Problem  string
-			Ceremony map[string]json.RawMessage
-		}
+		var r reply
 		got, body := b.exchange(f, "application/json")
-		if json.Unmarshal(body, &reply) != nil || reply.Ceremony == nil || f.fields.Has("passkey") {
-			return got, reply.Problem
+		if json.Unmarshal(body, &r) != nil || r.Ceremony == nil || f.fields.Has(r.Ceremony.Field) {
+			return got, r.Problem
 		}
-		for _, options := range reply.Ceremony {
-			f.fields.Set("passkey", b.key.Respond(string(options)))
-		}
+		f.fields.Set(r.sign(b.key))
 	}
 }
 
@@ -164,7 +163,7 @@ func logIn(t *testing.T, c *apitest.Cluster, origin, user string) *browser {
 	b.cookies = got.Cookies()
 	code := auth.NewToken(auth.LinkCode)
 	hash := code.Hash()
-	must(c.Engineer.Passkeys().CreateLink(t.Context(),
+	ok(c.Engineer.Passkeys().CreateLink(t.Context(),
 		&hizov1.CreateLinkRequest{User: user, CodeHash: hash[:], Passkey: true}))
 	_, second := b.submit(form{"POST", "/link/passkey", url.Values{"code": {code.Reveal()}}})
 	if problem+second != "" {
@@ -201,7 +200,7 @@ func TestPastedValuesAreNotStored(t *testing.T) {
 	if !*pasteCanaries {
 		t.Skip("makes hundreds of requests: run make e2e SUITE=pasted")
 	}
-	l := must(net.Listen("tcp", "127.0.0.1:0"))
+	l := ok(net.Listen("tcp", "127.0.0.1:0"))
 	origin := strings.Replace(l.Addr().String(), "127.0.0.1", "http://localhost", 1)
 	canaries := apitest.NewCanaries(t)
 	canaries.Ignore = regexp.MustCompile(`ml/sk-\w+`) // see unknownName in the package gate
@@ -210,7 +209,7 @@ func TestPastedValuesAreNotStored(t *testing.T) {
 	opts.Configure = func(c *api.Config) {
 		c.Rotations = rotate.New(rotate.Config{Targets: map[string]target.Target{"generated": generated.New()}})
 		c.Web = &api.WebConfig{Origin: origin, Handler: func(conn grpc.ClientConnInterface) http.Handler {
-			return web.New(conn, web.Options{Name: "localhost", Logger: opts.Logger})
+			return New(conn, Options{Name: "localhost", Logger: opts.Logger})
 		}}
 	}
 	c := apitest.Start(t, opts)
@@ -226,15 +225,15 @@ func TestPastedValuesAreNotStored(t *testing.T) {
 	for _, user := range []string{"carol", "dave"} {
 		c.User(user, "SecurityEngineer", "Operator", "Auditor")
 	}
-	must(c.Engineer.Pipelines().CreatePipeline(ctx,
+	ok(c.Engineer.Pipelines().CreatePipeline(ctx,
 		&hizov1.CreatePipelineRequest{Vault: "ml", Name: "train", Identities: []string{"job"}}))
-	must(c.Engineer.Pipelines().SetVariables(ctx, &hizov1.SetVariablesRequest{
+	ok(c.Engineer.Pipelines().SetVariables(ctx, &hizov1.SetVariablesRequest{
 		Vault: "ml", Name: "train", Set: []*hizov1.PipelineVariable{{Name: "DB", Reference: "hizo://ml/db#password"}},
 	}))
-	must(c.Engineer.Rotations().Set(ctx, &hizov1.SetRotationRequest{
+	ok(c.Engineer.Rotations().Set(ctx, &hizov1.SetRotationRequest{
 		Vault: "ml", Path: "db", Target: "generated", Options: map[string]string{"field": "password"}, EverySeconds: 86400,
 	}))
-	must(c.Engineer.Rotations().Pause(ctx, &hizov1.RotationRequest{Vault: "ml", Path: "db"}))
+	ok(c.Engineer.Rotations().Pause(ctx, &hizov1.RotationRequest{Vault: "ml", Path: "db"}))
 
 	allowed, denied := logIn(t, c, origin, "carol"), logIn(t, c, origin, "bob")
 	// Another user finds the forms, so that those which revoke a passkey leave the others' in place.
@@ -263,7 +262,7 @@ func TestPastedValuesAreNotStored(t *testing.T) {
 			t.Errorf("the session has not lasted: %s", got.Status)
 		}
 	}
-	if len(must(c.Login("carol").Passkeys().GetPasskeys(ctx, &hizov1.GetPasskeysRequest{})).GetPasskeys()) == 0 {
+	if len(ok(c.Login("carol").Passkeys().GetPasskeys(ctx, &hizov1.GetPasskeysRequest{})).GetPasskeys()) == 0 {
 		t.Error("the passkey has not lasted")
 	}
 	if len(pastes) < 100 {

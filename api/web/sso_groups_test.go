@@ -14,6 +14,7 @@ import (
 	"github.com/hizo/hizo/api/auth/issuer/issuertest"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/inject"
+	"github.com/hizo/hizo/api/web/internal/frame"
 	"github.com/hizo/hizo/cluster/target/servertest"
 	"github.com/hizo/hizo/fsm"
 )
@@ -93,7 +94,7 @@ func testKeycloakGroups(t *testing.T, keycloak *servertest.Keycloak) {
 		for {
 			got, err := sso.LoginDevice(ctx, &hizov1.LoginDeviceRequest{Ticket: d.GetTicket()})
 			if err != nil {
-				return nil, errorMessage(err)
+				return nil, frame.ErrorMessage(err)
 			}
 			if got.GetLogin() != nil {
 				return s.As(got.GetLogin()), got.GetLogin().GetPrincipal()

@@ -16,6 +16,7 @@ import (
 	"github.com/hizo/hizo/api/auth"
 	"github.com/hizo/hizo/api/auth/issuer"
 	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/web/internal/frame"
 	"github.com/hizo/hizo/cluster/clustertest"
 	"github.com/hizo/hizo/cluster/target/servertest"
 )
@@ -45,7 +46,7 @@ func (s *ssoSite) put(t *testing.T, req *hizov1.PutProviderRequest) string {
 	p, err := s.Engineer.SSO().PutProvider(t.Context(), req)
 	switch {
 	case err != nil:
-		return "error: " + errorMessage(err)
+		return "error: " + frame.ErrorMessage(err)
 	case p.GetWarning() != "":
 		return "warning: " + p.GetWarning()
 	}
@@ -80,7 +81,7 @@ func (s *ssoSite) get(t *testing.T, address string, cookies ...*http.Cookie) (*h
 
 // browserLogin returns "user/erin" if the browser gets a session, and the error page otherwise.
 func (s *ssoSite) browserLogin(t *testing.T, idp identityProvider, link string, approve bool) string {
-	start, page := s.get(t, s.origin+"/sso/start", &http.Cookie{Name: ssoLinkCookie, Value: link})
+	start, page := s.get(t, s.origin+"/sso/start", &http.Cookie{Name: "__Host-link", Value: link})
 	if start.StatusCode != http.StatusSeeOther {
 		return html.UnescapeString(page)
 	}
@@ -111,7 +112,7 @@ func (s *ssoSite) deviceLogin(t *testing.T, idp identityProvider, link string, a
 		}
 		s.skip(idp, time.Duration(got.GetWaitMs())*time.Millisecond)
 	}
-	return errorMessage(err)
+	return frame.ErrorMessage(err)
 }
 
 // skip lets a poll interval pass. For a fake provider, which shares the cluster's clock, it

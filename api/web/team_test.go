@@ -21,6 +21,7 @@ import (
 	"github.com/hizo/hizo/api/auth/passkey/passkeytest"
 	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/web/internal/frame"
 	"github.com/hizo/hizo/cluster"
 	"github.com/hizo/hizo/cluster/backup"
 	"github.com/hizo/hizo/cluster/backup/scheduler"
@@ -46,8 +47,20 @@ type routeCase struct {
 	form  string
 }
 
-// routeCases must have an entry for every route, except the static files.
-var routeCases = map[string][]routeCase{
+// routeCases must have an entry for every route and dialog, except the static files. The form of a
+// dialog holds its parameters.
+var routeCases = merge(accountRoutes, overviewRoutes, secretsRoutes, secretRoutes, rotationsRoutes, pipelinesRoutes,
+	accessRoutes, auditRoutes, clusterRoutes)
+
+func merge[V any](parts ...map[string]V) map[string]V {
+	all := map[string]V{}
+	for _, part := range parts {
+		maps.Copy(all, part)
+	}
+	return all
+}
+
+var accountRoutes = map[string][]routeCase{
 	"/":                 {{scopePublic, ""}},
 	"GET /login":        {{scopePublic, ""}},
 	"POST /login":       {{scopePublic, ""}},
@@ -59,68 +72,33 @@ var routeCases = map[string][]routeCase{
 	"GET /sso/onward":   {{scopePublic, ""}},
 	"POST /sso/bind":    {{scopePublic, ""}},
 
-	"GET /{$}":             {{scopeSelf, ""}},
-	"GET /find":            {{scopeSelf, ""}, {scopeSelf, "q=@/"}, {scopeSelf, "after=secret:@/"}},
 	"GET /account":         {{scopeSelf, ""}, {scopeCluster, "user=bob"}},
 	"POST /account/revoke": {{scopeSelf, "passkey-id=none"}, {scopeCluster, "user=bob&passkey-id=none"}},
 	"POST /link/passkey":   {{scopeSelf, "code=none"}},
 
-	"GET /secret":          {{scopeVault, "name=@/db"}},
-	"POST /secret/reveal":  {{scopeVault, "name=@/db&field=password"}},
-	"POST /secret/set":     {{scopeVault, "name=@/key&field=password&value=new"}},
-	"POST /secret/rotate":  {{scopeVault, "name=@/db"}},
-	"POST /secret/pause":   {{scopeVault, "name=@/db"}},
-	"POST /secret/resume":  {{scopeVault, "name=@/db"}},
-	"POST /secret/preview": {{scopeVault, "name=@/db&version=1&change=Delete"}},
-	"POST /secret/version": {{scopeVault, "name=@/key&version=1&change=Delete"}},
-	"POST /secret/grant":   {{scopeVault, "name=@/db&pipeline=@/train&variable=A&field=password"}},
-	"POST /secret/take": {
-		{scopeVault, "name=a/db&kind=pipeline&by=@/train&variables=DB"},
-		{scopeVault, "name=a/db&kind=share&shared=hizo://@/db&by=c"},
-		{scopeVault, "name=a/db&kind=role&by=Writer&principal=workload/@/job&vault=@&path=db"},
-		{scopeCluster, "name=a/db&kind=role&by=SecurityEngineer&principal=user/bob"},
-		{scopeCluster, "name=a/db&kind=policy&by=any"},
-	},
-	"POST /secret/draft":     {{scopeCluster, "name=a/db&policy=p&text=" + url.QueryEscape(anyPolicy)}},
-	"POST /secret/policy":    {{scopeCluster, "name=a/db&policy=p&text=" + url.QueryEscape(anyPolicy)}},
-	"GET /pipeline":          {{scopeVault, "name=@/train"}, {scopeSelf, "name=a/train&ask=hizo://@/db%23password"}},
-	"POST /pipeline/declare": {{scopeVault, "name=@/train&variable=B"}},
-	"POST /pipeline/grant":   {{scopeVault, "name=@/train&variable=C&reference=hizo://@/db%23password"}},
-	"POST /pipeline/allow":   {{scopeVault, "name=@/train&user=user/bob"}},
-	"GET /identity":          {{scopeVault, "name=workload/@/job"}, {scopeCluster, "name=user/bob"}},
-	"POST /identity/stop":    {{scopeVault, "name=workload/@/job&rotate=@/db"}, {scopeCluster, "name=user/bob"}},
-
-	"GET /log":              {{scopeCluster, "resource=@/db"}},
-	"GET /log/record":       {{scopeCluster, "sequence=1"}},
-	"GET /log/export":       {{scopeCluster, ""}},
-	"GET /log/checkpoint":   {{scopeCluster, ""}},
-	"GET /log/proof":        {{scopeCluster, "sequence=1"}},
-	"GET /cluster":          {{scopeCluster, ""}},
-	"POST /cluster/lead":    {{scopeCluster, "node=n1"}},
-	"POST /cluster/join":    {{scopeCluster, "node=n2&fingerprint=" + strings.Repeat("0", 64)}},
-	"POST /cluster/approve": {{scopeCluster, "node=n2&fingerprint=" + strings.Repeat("0", 64)}},
-	"POST /cluster/member":  {{scopeCluster, "node=n1&change=quarantine"}},
-	"POST /cluster/backup":  {{scopeCluster, ""}},
-	"POST /cluster/seal":    {{scopeCluster, "cluster=CLUSTER"}},
+	"DIALOG revoke-passkey": {{scopeSelf, "user=bob&passkey-id=none"}},
+	"DIALOG vaults":         {{scopeSelf, ""}},
+	"DIALOG new-vault":      {{scopeSelf, ""}},
+	"POST /vaults/create":   {{scopeCluster, "name=@"}},
 }
 
 const anyPolicy = `permit (principal is Hizo::Workload, action == Hizo::Action::"inject", resource);`
 
 func TestEveryRouteHasAScope(t *testing.T) {
-	patterns := slices.DeleteFunc(New(nil, Options{}).(*handler).patterns, func(pattern string) bool {
+	patterns := slices.DeleteFunc(New(nil, Options{}).(*frame.Handler).Routes(), func(pattern string) bool {
 		return strings.HasPrefix(pattern, "GET /assets/")
 	})
 	if slices.Sort(patterns); !slices.Equal(patterns, slices.Sorted(maps.Keys(routeCases))) {
 		t.Errorf("the routes are %q, and routeCases has %q", patterns, slices.Sorted(maps.Keys(routeCases)))
 	}
 	registrations := 0
-	for _, file := range ok(filepath.Glob("*.go")) {
+	for _, file := range ok(filepath.Glob("internal/*/*.go")) {
 		if !strings.HasSuffix(file, "_test.go") {
 			registrations += strings.Count(string(ok(os.ReadFile(file))), "mux.Handle")
 		}
 	}
 	if registrations != 1 {
-		t.Error("register routes only through handler.handle, which records them")
+		t.Error("register routes only through Handler.handle, which records them")
 	}
 }
 
@@ -218,22 +196,52 @@ func (m *member) send(method, path, accept, body string) string {
 
 func (m *member) view(path string) string { return m.send(http.MethodGet, path, "text/html", "") }
 
+// reply is the response that the page's script gets.
+type reply struct {
+	Message, Problem, Reason, Field, Go, Value string
+	Tree                                       jsonText
+	Ceremony                                   *struct {
+		Get, Create json.RawMessage
+		Field       string
+	}
+}
+
+// jsonText keeps a JSON value as text.
+type jsonText string
+
+func (j *jsonText) UnmarshalJSON(b []byte) error {
+	*j = jsonText(b)
+	return nil
+}
+
+// sign returns the form field and the passkey's signature for the ceremony in r.
+func (r reply) sign(key *passkeytest.Key) (field, signature string) {
+	return r.Ceremony.Field, key.Respond(string(r.Ceremony.Get) + string(r.Ceremony.Create))
+}
+
 // submit sends a form as the page's script does, and signs it if the server asks for the passkey.
 func (m *member) submit(path, form string) (got reply) {
 	form += "&reason=test&" + requestField + "=" + client.NewRequestID()
-	for range 2 {
+	for {
 		got = reply{}
 		m.check(json.Unmarshal([]byte(m.send(http.MethodPost, path, "application/json", form)[len("200 "):]), &got))
-		if got.Ceremony == nil {
-			break
+		if got.Ceremony == nil || strings.Contains(form, "&"+got.Ceremony.Field+"=") {
+			return got
 		}
-		options := got.Ceremony.Get
-		if options == nil {
-			options = got.Ceremony.Create
-		}
-		form += "&passkey=" + url.QueryEscape(m.key.Respond(string(ok(json.Marshal(options)))))
+		field, signature := got.sign(m.key)
+		form += "&" + field + "=" + url.QueryEscape(signature)
 	}
-	return got
+}
+
+// dialog returns the HTML of a dialog. The form holds its parameters.
+func (m *member) dialog(name, form string) string {
+	query := url.Values{"dialog": {name}}
+	for key, values := range ok(url.ParseQuery(form)) {
+		query["d."+key] = values
+	}
+	_, rest, _ := strings.Cut(m.view("/account?"+query.Encode()), "<dialog")
+	text, _, _ := strings.Cut(rest, "</dialog>")
+	return text
 }
 
 // varying matches the parts of a response that differ between two equal requests.
@@ -246,11 +254,17 @@ func (m *member) try(pattern, form string) (response string, denied bool) {
 	method, path, _ := strings.Cut(strings.TrimSuffix(pattern, "{$}"), " ")
 	if method == http.MethodPost {
 		got := m.submit(path, form)
-		got.Now, got.Expires = 0, 0
 		return fmt.Sprintf("%+v", got), got.Reason == hizov1.ReasonPermissionDenied
 	}
+	if method == "DIALOG" {
+		response = varying.ReplaceAllString(m.dialog(path, form), "")
+		if !strings.Contains(response, `class="note bad"`) {
+			response = "200 " + response
+		}
+		return response, strings.Contains(response, ">Access denied<")
+	}
 	response = m.view(path + "?" + form)
-	if denied = strings.HasPrefix(response, "403 "); denied && m.h.screens[path].live {
+	if denied = strings.HasPrefix(response, "403 "); denied && strings.Contains(response, "<!doctype") {
 		response += m.send(method, path+"?"+form, "text/event-stream", "")
 	}
 	return varying.ReplaceAllString(response, ""), denied
@@ -272,7 +286,7 @@ func foreignForms(form string) (forms []string) {
 func TestRoutesKeepTeamsApart(t *testing.T) {
 	t.Parallel()
 	s := startTeams(t)
-	cluster := clusterName(ok(s.Engineer.Cluster().Status(t.Context(), &hizov1.StatusRequest{})))
+	cluster := ok(s.Engineer.Cluster().Status(t.Context(), &hizov1.StatusRequest{})).GetClusterName()
 	team := []*member{s.logIn("lena").enroll(), s.logIn("olga").enroll(), s.logIn("will").enroll()}
 	sweep := func(check func(request, response string)) {
 		for _, m := range team {
@@ -318,68 +332,38 @@ func TestRoutesKeepTeamsApart(t *testing.T) {
 	}
 }
 
+// pageCase lists texts that a page must have for a user of startTeams. A text that begins with !
+// must be absent.
+type pageCase struct {
+	user, path string
+	texts      []string
+}
+
+var menuPages = []pageCase{
+	{"lena", "/account", []string{"SecurityEngineer in a", "Secrets<", "Workloads<", "!Audit log<", "!Cluster<", "!Policies<"}},
+	{"olga", "/account", []string{"Pipelines<", "!Workloads<"}},
+	{"will", "/account", []string{"Secrets<", "!Rotations<"}},
+	{"audrey", "/account?user=lena", []string{"Passkeys", "Policies<", "Audit log<", "Cluster<", "Backups<"}},
+	{"lena", "/account?dialog=vaults", []string{`href="/?vault=a"`, "!vault=b", "!New vault"}},
+	{"audrey", "/account?dialog=vaults", []string{`href="/?vault=a"`, `href="/?vault=b"`, "!New vault"}},
+}
+
 // Each role gets the pages and forms that it can use, and no error in any part of them.
 func TestPagesOfEachRole(t *testing.T) {
 	t.Parallel()
 	s := startTeams(t)
 	s.User("audrey", "Auditor")
-	const secret, pipeline, workload = "/secret?name=a/db", "/pipeline?name=a/train", "/identity?name=workload/a/job"
-	access := []string{
-		"has the role SecurityEngineer in a", "has the role Writer in a/db", "the vault c",
-		"hizo vault share remove hizo://a/db --with c", `href="` + workload, "Who was given it", "Next rotation",
-	}
-	// A text that begins with ! must be absent.
-	for user, pages := range map[string]map[string][]string{
-		"lena": {
-			"/":     {">Pipelines<", ">Secrets<", ">Identities<", "!>Log<", "!>Cluster<", "The rotation is paused", "a/train"},
-			"/find": {">a/db<", ">a/train<", ">workload/a/job<", "!>user/bob<"},
-			secret: append(access, `id="reveal"`, `id="set"`, `id="rotate"`, `id="grant"`, `!id="draft"`,
-				`name="shared" value="hizo://a/db"`, `name="vault" value="a"><input type="hidden" name="path" value="db"`,
-				`!id="take:user/bob`, `!href="/identity?name=user/`),
-			pipeline:   {`id="declare"`, `href="` + secret},
-			workload:   {"Writer in a/db", "Stop it now", "!Named in policies"},
-			"/account": {"SecurityEngineer in a"},
-		},
-		"olga": {
-			"/":      {">Pipelines<", "!>Identities<", "a/train", "!paused"},
-			pipeline: {`id="declare"`, `!href="` + secret},
-		},
-		"will": {
-			"/":     {">Secrets<", "!>Pipelines<", "!no role"},
-			"/find": {">a/db<", "!a/train"},
-			secret:  {`id="set"`, `!id="reveal"`, "!Who can get it", `id="versions"`},
-		},
-		"audrey": {
-			"/":                        {">Pipelines<", ">Secrets<", ">Identities<", ">Log<", ">Cluster<", "paused"},
-			"/find":                    {">a/db<", ">a/train<", ">workload/a/job<", ">user/bob<"},
-			secret:                     append(slices.Clone(access), `!action="/secret`),
-			pipeline:                   {`!action="/pipeline`, `href="` + secret},
-			workload:                   {"Writer in a/db", "!Stop it now", "Named in policies"},
-			"/identity?name=user/lena": {"SecurityEngineer in a"},
-			"/account?user=lena":       {"Passkeys"},
-			"/cluster":                 {"Keys and schedules", `!action="/cluster`},
-			"/log":                     {"Records"},
-		},
-	} {
-		m := s.logIn(user)
-		for path, texts := range pages {
-			page := m.view(path)
-			for _, text := range append(texts, "200 <!doctype", "!canary-value", `!class="note bad"`) {
-				if rest, absent := strings.CutPrefix(text, "!"); strings.Contains(page, rest) == absent {
-					t.Errorf("%s at %s: want %s", user, path, text)
-				}
+	members := map[string]*member{}
+	for _, c := range slices.Concat(menuPages, overviewPages, secretsPages, secretPages, rotationsPages, pipelinesPages,
+		accessPages, auditPages, clusterPages) {
+		if members[c.user] == nil {
+			members[c.user] = s.logIn(c.user)
+		}
+		page := members[c.user].view(c.path)
+		for _, text := range append(c.texts, "200 <!doctype", "!canary-value", `!<p class="note bad"`) {
+			if rest, absent := strings.CutPrefix(text, "!"); strings.Contains(page, rest) == absent {
+				t.Errorf("%s at %s: want %s", c.user, c.path, text)
 			}
 		}
-	}
-
-	// A role in a vault needs a passkey for the same actions as a cluster-wide role.
-	for _, c := range []struct{ user, path, form, without, with string }{
-		{"lena", "/secret/reveal", "name=a/db&field=password", "requires a passkey", "canary-value"},
-		{"will", "/secret/set", "name=a/key&field=password&value=new", "requires a passkey", "Stored as version 2"},
-		{"audrey", "/secret/reveal", "name=a/db&field=password", "permission denied", "permission denied"},
-	} {
-		m := s.logIn(c.user)
-		contains(t, c.user+" without a passkey", fmt.Sprint(m.submit(c.path, c.form)), c.without)
-		contains(t, c.user+" with a passkey", fmt.Sprint(m.enroll().submit(c.path, c.form)), c.with)
 	}
 }

@@ -44,13 +44,15 @@ func (p *Page) Screenshot(name string) {
 		for _, width := range []int{360, 1280} {
 			for _, scheme := range []string{"dark", "light"} {
 				p.SetViewport(width, scheme)
+				// The sidebar and dialogs are as high as the window, so make the window as high as the content.
 				var height int
-				p.Eval("scrollTo(0, 0), document.documentElement.scrollHeight", &height)
+				p.Eval(`scrollTo(0, 0), Math.min(2400, Math.max(720, document.querySelector("dialog:modal")?.scrollHeight + 48 ||
+					document.documentElement.scrollHeight))`, &height)
+				p.CDP("Emulation.setDeviceMetricsOverride", object{
+					"width": width, "height": height, "deviceScaleFactor": 1, "mobile": false,
+				}, nil)
 				var shot struct{ Data []byte }
-				p.CDP("Page.captureScreenshot", object{
-					"format": format, "quality": 50, "captureBeyondViewport": true,
-					"clip": object{"x": 0, "y": 0, "width": width, "height": min(height, 2400), "scale": 1},
-				}, &shot)
+				p.CDP("Page.captureScreenshot", object{"format": format, "quality": 85}, &shot)
 				must(p.t, os.WriteFile(fmt.Sprintf("%s/%s-%d-%s.%s", dir, name, width, scheme, format),
 					shot.Data, 0o644))
 			}

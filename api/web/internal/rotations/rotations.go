@@ -1,0 +1,7 @@
+// Package rotations is the part of the web UI for rotations and leases.
+package rotations
+
+import "github.com/hizo/hizo/api/web/internal/frame"
+
+// Register adds the package's screens, dialogs and actions to h.
+func Register(h *frame.Handler) {}
