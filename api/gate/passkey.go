@@ -120,8 +120,9 @@ func (a *Attempt) checkWebSession(ctx context.Context, c *Call) error {
 	case reveal && request.subjectNames["field"] == "":
 		return Deny("one touch of a passkey shows one field: name the field")
 	}
+	// A reveal needs a reason. For a change it is optional, as on the command line.
 	reason := cmp.Or(c.Reason, incomingHeader(ctx, hizov1.MetaReason))
-	if strings.TrimSpace(reason) == "" || len(reason) > maxReason || !utf8.ValidString(reason) {
+	if reveal && strings.TrimSpace(reason) == "" || len(reason) > maxReason || !utf8.ValidString(reason) {
 		return apierror.Invalid("reason",
 			"give a reason of at most %d bytes: your passkey signs it, and the audit log keeps it", maxReason)
 	}

@@ -20,7 +20,7 @@ func TestTheKitNoticesFaults(t *testing.T) {
 	var said strings.Builder
 	t.Run("faults", func(t *testing.T) {
 		p := Shared(t).As(noted{t, &said}, "Operator")
-		p.Click("Now")
+		p.Click("Overview")
 		p.AtMostClicks(0)
 		p.Eval(`document.body.setAttribute("style", "color: red");
 			document.body.append(document.createElement("input"));

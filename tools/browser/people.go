@@ -16,8 +16,9 @@ type person struct {
 	Credentials, Cookies []object
 }
 
-// As opens the home page, logged in as a user who has a passkey and exactly the given roles. Tests
-// that request the same roles share one user and session, so a test must not disable that user.
+// As opens the home page, logged in as a user who has a passkey and exactly the given roles, such as
+// "Auditor" or "Writer in VAULT". Tests that request the same roles share one user and session, so a
+// test must not disable that user.
 func (c *Cluster) As(t testing.TB, roles ...string) *Page {
 	t.Helper()
 	c.mu.Lock()
@@ -32,7 +33,8 @@ func (c *Cluster) As(t testing.TB, roles ...string) *Page {
 		}
 		c.HizoIn(t, Password+"\n", "user", "create", who.name, "--password-stdin")
 		for _, role := range roles {
-			c.Hizo(t, "role", "grant", role, who.name)
+			args := strings.Fields(strings.Replace(role, " in ", " --vault ", 1))
+			c.Hizo(t, append([]string{"role", "grant", args[0], who.name}, args[1:]...)...)
 		}
 		p.Login(who.name, Password)
 		p.enroll(who.name)

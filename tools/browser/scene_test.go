@@ -19,7 +19,7 @@ import (
 // UI has data to show.
 type scene struct {
 	vault, secret, workload string
-	reason, claim, run      string // free-form text fields
+	text                    string // end of all free-form texts
 }
 
 // sceneValue is the secret's value. No screen may show it.
@@ -27,26 +27,23 @@ const sceneValue = "value-that-no-screen-shows"
 
 var allRoles = []string{"SecurityEngineer", "PipelineOwner", "Operator", "Auditor"}
 
-// sceneScreen describes one screen of the web UI: its URL path, and the roles that may see it. If
-// `roles` is empty, every user may see the screen.
-type sceneScreen struct {
-	name, path, roles string
-}
+// sceneTexts name the free-form texts of a scene. Each is stored with scene.text appended.
+var sceneTexts = []string{"reason", "claim", "run"}
 
 // stage creates the scene's test data: a secret with a rotation, and a pipeline. It also starts a
 // job that logs in through an identity provider, has one request denied, and runs until the test
-// ends.
-func (s scene) stage(t *testing.T, c *Cluster) []sceneScreen {
+// ends. It returns the URLs at which to start a crawl.
+func (s scene) stage(t *testing.T, c *Cluster) []string {
 	secret, pipeline := s.vault+"/"+s.secret, s.vault+"/"+s.workload
 	c.Hizo(t, "vault", "create", s.vault)
-	c.Hizo(t, "secret", "put", secret, "password="+sceneValue, "username=train")
+	c.Hizo(t, "secret", "put", secret, "password="+sceneValue, "token="+sceneValue)
 	c.Hizo(t, "workload", "create", s.vault+"/"+s.workload)
 	c.Hizo(t, "pipeline", "create", pipeline, "--identity", s.workload)
 	c.Hizo(t, "pipeline", "env", "set", pipeline, "PGPASSWORD=hizo://"+secret+"#password")
 	c.Hizo(t, "rotation", "set", secret, "--every", "30d", "--target", "generated", "--field", "password",
 		"--wait-for-consumers")
 
-	run := []string{"run", "--workload-token", s.trust(t, c), "--execution", s.run}
+	run := []string{"run", "--workload-token", s.trust(t, c), "--execution", "run" + s.text}
 	if _, err := c.Try("", append(run, "-e", "KEY=hizo://"+s.vault+"/billing#key", "--", "true")...); err == nil {
 		t.Fatal("the job gets what nobody has granted")
 	}
@@ -60,25 +57,15 @@ func (s scene) stage(t *testing.T, c *Cluster) []sceneScreen {
 		}
 		return nil
 	}))
-	c.Hizo(t, "secret", "get", secret, "--field", "password", "--reason", s.reason)
+	c.Hizo(t, "secret", "get", secret, "--field", "password", "--reason", "reason"+s.text)
 	c.Hizo(t, "rotation", "run", secret, "--wait")
 	record := func(action string) string {
-		return "/log/record?sequence=" + regexp.MustCompile(`"sequence":\s*"(\d+)"`).FindStringSubmatch(c.Hizo(t,
+		return "/audit/record?sequence=" + regexp.MustCompile(`"sequence":\s*"(\d+)"`).FindStringSubmatch(c.Hizo(t,
 			"audit", "search", "--action", action, "--limit", "1", "--format", "json"))[1]
 	}
-	return []sceneScreen{
-		{"login", "/login", ""},
-		{"now", "/", ""},
-		{"find", "/find?q=" + s.vault, ""},
-		{"pipeline", "/pipeline?name=" + pipeline, "SecurityEngineer PipelineOwner Auditor"},
-		{"secret", "/secret?name=" + url.QueryEscape(secret), "SecurityEngineer Auditor"},
-		{"identity", "/identity?name=workload/" + s.vault + "/" + s.workload, "SecurityEngineer Auditor"},
-		{"log", "/log", "Auditor"},
-		{"cluster", "/cluster", "SecurityEngineer Operator Auditor"},
-		{"record of a reveal", record("reveal"), "Auditor"},
-		{"record of a run", record("inject"), "Auditor"},
-		{"account", "/account", ""},
-		{"link", "/link", ""},
+	return []string{
+		"/", "/secret?name=" + url.QueryEscape(secret), "/search?q=" + s.vault, record("reveal"), record("inject"),
+		"/login", "/link",
 	}
 }
 
@@ -97,7 +84,7 @@ func (s scene) trust(t *testing.T, c *Cluster) string {
 		"repository=org/model", "--carry", "ref")
 	now := time.Now().Unix()
 	claims, err := json.Marshal(object{
-		"iss": issuer, "aud": "hizo", "sub": s.claim, "ref": s.claim, "repository": "org/model", "iat": now,
+		"iss": issuer, "aud": "hizo", "sub": "claim" + s.text, "ref": "claim" + s.text, "repository": "org/model", "iat": now,
 		"exp": now + 3600,
 	})
 	must(t, err)
@@ -106,37 +93,16 @@ func (s scene) trust(t *testing.T, c *Cluster) string {
 	return token
 }
 
-// visit loads a screen, waits for the first event on the screen's live update stream, and returns
-// the page's HTTP status.
-func (s sceneScreen) visit(p *Page) (status int) {
-	p.t.Helper()
-	p.Go(s.path)
-	p.Until(`(document.documentElement.dataset.live ?? "open") == "open"`)
-	p.Eval(`performance.getEntriesByType("navigation")[0].responseStatus`, &status)
-	return status
-}
-
-func TestPictures(t *testing.T) {
-	if !*pictures && os.Getenv("SHOTS") == "" {
-		t.Skip("needs -pictures")
+// as opens the start page as a user with one role. The role "" stands for none, and "runs" for a user
+// who may only run the scene's pipeline.
+func (s scene) as(t *testing.T, c *Cluster, role string) *Page {
+	if role != "" && role != "runs" {
+		return c.As(t, role)
 	}
-	c := Start(t)
-	p := c.As(t, allRoles...)
-	screens := scene{
-		"ml", "feature-db", "train", "The nightly run can't log in", "refs/heads/main", "nightly-4711",
-	}.stage(t, c)
-	c.Hizo(t, "pipeline", "env", "set", "ml/train", "WANDB_API_KEY=encrypted", "PGUSER=hizo://ml/feature-db#username")
-	for _, s := range screens[:8] {
-		p := p
-		if s.name == "login" {
-			p = c.Page(t)
-		}
-		if s.name == "cluster" {
-			c.Hizo(t, "backup", "create")
-		}
-		if status := s.visit(p); status != 200 {
-			t.Fatalf("%s: status %d", s.name, status)
-		}
-		p.Screenshot(s.name)
+	p := c.As(t)
+	if role == "runs" {
+		c.Hizo(t, "pipeline", "allow", s.vault+"/"+s.workload, "user/"+p.User)
+		p.Go("/")
 	}
+	return p
 }

@@ -1,7 +1,6 @@
 package browser
 
 import (
-	"cmp"
 	"net/url"
 	"slices"
 	"strings"
@@ -16,58 +15,82 @@ const (
 	hostilePath   = "javascript:planted=1,aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa"
 )
 
-func TestEveryScreen(t *testing.T) {
-	c := Shared(t)
-	screens := scene{
-		"sweep", hostilePath, "sweep" + strings.Repeat("w", 59), "reason" + hostileMarkup, "claim" + hostileMarkup,
-		"run" + hostileMarkup,
-	}.stage(t, c)
+// The sidebar of each kind of user.
+var sidebars = []struct{ name, role, entries string }{
+	{"no role", "", "Overview Pipelines"},
+	{"runner", "runs", "Overview Pipelines"},
+	{"Writer", "Writer in sweep", "Overview Secrets Pipelines"},
+	{"PipelineOwner", "PipelineOwner", "Overview Secrets Pipelines"},
+	{"Operator", "Operator", "Overview Pipelines Cluster Backups"},
+	{"team lead", "SecurityEngineer in sweep", "Overview Secrets Pipelines Rotations Leases Users Workloads"},
+	{"team auditor", "Auditor in sweep", "Overview Secrets Pipelines Rotations Leases Users Workloads"},
+	{"SecurityEngineer", "SecurityEngineer", "Overview Secrets Pipelines Rotations Leases Users Workloads Policies Cluster Backups"},
+	{"Auditor", "Auditor", "Overview Secrets Pipelines Rotations Leases Users Workloads Policies Audit log Cluster Backups"},
+}
 
-	t.Run("hostile text, axe and widths", func(t *testing.T) {
-		p := c.As(t, allRoles...)
-		shows := map[string]string{"identity": "claim", "record of a reveal": "reason", "record of a run": "run"}
-		for _, s := range screens {
-			if status := s.visit(p); status != 200 {
-				t.Errorf("%s: status %d", s.name, status)
-			}
-			sweepPage(p)
-			if text := shows[s.name]; text != "" && !strings.Contains(p.Text(), text+hostileMarkup) {
-				t.Errorf("%s does not show the %s as it was written:\n%s", s.name, text, p.Text())
-			}
-			for _, width := range []int{1600, 360} {
-				var needs int
-				p.SetViewport(width, "dark")
-				if p.Eval("document.documentElement.scrollWidth", &needs); needs > width {
-					t.Errorf("%s is %d pixels wide in a window of %d", s.name, needs, width)
-				}
-			}
+// TestEveryScreen follows the links of the web UI, so it also covers screens and dialogs that are added later.
+func TestEveryScreen(t *testing.T) {
+	c := Start(t)
+	s := scene{"sweep", hostilePath, "sweep" + strings.Repeat("w", 59), hostileMarkup}
+	start := s.stage(t, c)
+	var all map[string]string
+
+	t.Run("hostile text, commands, axe and widths", func(t *testing.T) {
+		p, commands, shown := c.As(t, allRoles...), map[string]bool{}, ""
+		all = crawl(p, start, func() {
+			checkText(p)
+			checkCommands(p, commands)
+			shown += p.Text()
 			p.Axe()
+			checkWidths(p)
+			p.Axe()
+			p.SetViewport(1280, "light")
+		})
+		for _, kind := range registered(t) {
+			if all[kind] == "" {
+				t.Errorf("no link leads to %s", kind)
+			}
+		}
+		for _, text := range sceneTexts {
+			if !strings.Contains(shown, text+hostileMarkup) {
+				t.Errorf("no page shows the %s as it was written", text)
+			}
 		}
 	})
 
-	t.Run("every role", func(t *testing.T) {
-		Full(t)
-		for _, role := range append([]string{""}, allRoles...) {
-			t.Run(cmp.Or(role, "none"), func(t *testing.T) {
-				p := c.As(t, strings.Fields(role)...)
-				p.Allow("status of 403")
-				for _, s := range screens {
-					want := 403
-					if s.roles == "" || slices.Contains(strings.Fields(s.roles), role) {
-						want = 200
-					}
-					if got := s.visit(p); got != want {
-						t.Errorf("%s: status %d, want %d:\n%.400s", s.name, got, want, p.Text())
-					}
-					sweepPage(p)
-					p.Axe()
-				}
+	for _, user := range sidebars {
+		t.Run(user.name, func(t *testing.T) {
+			Full(t)
+			p := s.as(t, c, user.role)
+			if got := p.read(`[...document.querySelectorAll("#side nav a")].map(a => a.innerText).join(" ")`); got != user.entries {
+				t.Errorf("the sidebar has %q, want %q", got, user.entries)
+			}
+			p.Screenshot("start-" + strings.ReplaceAll(user.name, " ", "-"))
+			own := crawl(p, []string{"/"}, func() {
+				checkText(p)
+				p.Axe()
 			})
-		}
+			p.Allow("status of 403", "status of 404")
+			for kind, address := range all {
+				if own[kind] != "" {
+					continue
+				}
+				if status := visit(p, address); !slices.Contains([]int{200, 403, 404}, status) {
+					t.Errorf("%s: status %d:\n%.400s", address, status, p.Text())
+				} else if status != 200 {
+					p.Until(`document.querySelector(".empty .muted").innerText && document.querySelector(".empty .btn")`)
+				}
+				checkText(p)
+			}
+		})
+	}
+
+	t.Run("unauthenticated", func(t *testing.T) {
+		Full(t)
 		p := c.Page(t)
-		for _, s := range screens {
-			if s.visit(p); s.name != "link" && p.URL() != c.URL+"/login" {
-				t.Errorf("%s leads an unauthenticated client to %s", s.name, p.URL())
+		for kind, address := range all {
+			if visit(p, address); kind != "/link" && p.URL() != c.URL+"/login" {
+				t.Errorf("%s leads to %s", address, p.URL())
 			}
 		}
 	})
@@ -76,24 +99,32 @@ func TestEveryScreen(t *testing.T) {
 		Full(t)
 		p := c.As(t, allRoles...)
 		p.Allow("status of 40")
-		for _, path := range []string{
-			"/", "/login?error=", "/find?q=", "/find?kind=", "/secret?name=sweep/", "/pipeline?name=",
-			screens[3].path + "&ask=",
-			"/identity?name=user/", "/log?principal=", "/log?resource=", "/log?action=", "/log/record?sequence=",
-			"/account?user=", "/link#",
-		} {
-			p.Go(path + url.QueryEscape(hostileMarkup))
-			p.Until(`document.querySelector("h1") && !document.querySelector("[aria-busy]")`)
-			sweepPage(p)
+		for _, address := range sorted(all) {
+			// Replace the parameters that the page has, or else add those that lists and filters read.
+			u, _ := url.Parse(address)
+			query, added := u.Query(), url.Values{}
+			for name := range query {
+				if name != "dialog" && name != "tab" && (!query.Has("dialog") || strings.HasPrefix(name, "d.")) {
+					query.Set(name, hostileMarkup)
+				}
+			}
+			for _, name := range strings.Fields("q filter sort page after vault principal resource action error user") {
+				added.Set(name, hostileMarkup)
+			}
+			for _, hostile := range []string{u.RawQuery + "&" + added.Encode(), query.Encode()} {
+				p.Go(u.Path + "?" + hostile)
+				p.Until(`document.querySelector("h1") && !document.querySelector("[aria-busy]")`)
+				checkText(p)
+			}
 		}
 	})
 
 	t.Run("keyboard", func(t *testing.T) {
 		Full(t)
 		p := c.As(t, allRoles...)
-		for _, s := range screens {
-			s.visit(p)
-			sweepKeys(p)
+		for _, address := range sorted(all) {
+			visit(p, address)
+			checkKeyboard(p)
 		}
 		p.Go("/")
 		tabTo := func(selector string) {
@@ -109,9 +140,9 @@ func TestEveryScreen(t *testing.T) {
 		p.Press("Enter")
 		tabTo(`main a[href^="/secret?"]`)
 		p.Press("Enter")
-		tabTo("#reveal [name=version]")
-		p.Press("1")
-		tabTo("#reveal [name=reason]")
+		tabTo(`a[href*="dialog=reveal"][href*="d.field=token"]`)
+		p.Press("Enter")
+		p.Until(`document.activeElement.name == "reason"`)
 		p.Press("keys")
 		p.Press("Enter")
 		p.Wait(sceneValue)
@@ -122,59 +153,28 @@ func TestEveryScreen(t *testing.T) {
 		p := c.Page(t)
 		p.NoScript()
 		p.Login(c.As(t, allRoles...).User, Password)
-		for _, s := range screens {
-			p.Go(s.path)
-			p.Until(`document.querySelector("#screen").innerText && document.querySelector(".commands code").innerText.startsWith("hizo ")`)
-			p.Until(`![...document.querySelectorAll("button[type=button]")].some(b => b.checkVisibility() && !b.disabled)`)
-			sweepPage(p)
+		for kind, address := range all {
+			p.Go(address)
+			p.Until(`document.querySelector("#screen").innerText`)
+			if strings.HasPrefix(kind, "dialog ") {
+				p.Until(`document.querySelector("dialog").checkVisibility()`)
+			}
+			if dead := p.read(`[...document.querySelectorAll("button[type=button]:enabled:not([popovertarget])")].
+				find(b => b.checkVisibility())?.outerHTML ?? ""`); dead != "" {
+				t.Errorf("%s shows a button that needs the script: %s", address, dead)
+			}
+			checkText(p)
 		}
-		p.Type("q", "sweep/java")
-		p.Press("Enter")
-		p.Click(hostilePath)
+		p.Go(all["/secret?tab=rotation"])
 		p.Click("Pause")
 		p.Click("Back")
 		p.Wait("Resume")
 		p.Allow("status of 400")
-		p.Type("css=#reveal [name=reason]", "no script")
+		p.Go(all["dialog reveal"])
+		p.Type("reason", "no script")
 		p.Press("Enter")
 		p.Wait("passkeys need JavaScript")
 		p.Click("Log out")
-		p.Wait("Who are you?")
+		p.Until(`location.pathname == "/login"`)
 	})
-}
-
-const sweepOpen = `document.querySelectorAll("details").forEach(d => d.open = true);`
-
-// sweepPage expands all sections of the page. It checks that no user-supplied text was rendered as
-// markup or a link, and that no secret value is shown.
-func sweepPage(p *Page) {
-	p.t.Helper()
-	var planted []string
-	p.Eval(sweepOpen+
-		`[...document.querySelectorAll("[data-planted], [onerror]"), ...[...document.links].filter(a => a.origin != location.origin)].map(e => e.outerHTML)`, &planted)
-	if len(planted) > 0 {
-		p.t.Errorf("%s has %q", p.URL(), planted)
-	}
-	if strings.Contains(p.HTML(), sceneValue) {
-		p.t.Errorf("%s holds the value", p.URL())
-	}
-}
-
-// sweepKeys checks that the Tab key reaches every control, and that each control shows a focus
-// indicator.
-func sweepKeys(p *Page) {
-	p.t.Helper()
-	var count int
-	p.Eval(sweepOpen+`
-		var unreached = new Set([...document.querySelectorAll("a, button, input, select, textarea, summary, [tabindex='0']")].filter(e => e.checkVisibility() && !e.disabled));
-		addEventListener("focusin", e => getComputedStyle(e.target).outlineStyle != "none" && unreached.delete(e.target));
-		unreached.size`, &count)
-	for range count + 5 { // extra presses, because scrollable areas also take the focus
-		p.CDP("Input.dispatchKeyEvent", object{"type": "rawKeyDown", "key": "Tab", "windowsVirtualKeyCode": 9}, nil)
-	}
-	var left []string
-	if p.Eval("[...unreached].filter(e => e.isConnected).map(e => e.outerHTML.slice(0, 100))", &left); count == 0 ||
-		len(left) > 0 {
-		p.t.Errorf("%s: of %d controls, these never show the focus: %q", p.URL(), count, left)
-	}
 }
