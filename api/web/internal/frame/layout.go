@@ -67,8 +67,8 @@ type layoutView struct {
 // navigate fills in the sidebar and the breadcrumbs for the user's roles.
 func (v *layoutView) navigate(cluster, current string) {
 	v.Crumbs = []Link{{Text: cluster, URL: "/"}}
-	if v.Page.Vault != "" && !slices.ContainsFunc(sections, func(s section) bool { return s.path == current && !s.perVault }) {
-		v.Crumbs = append(v.Crumbs, Link{Text: v.Page.Vault, URL: URL("/", "vault", v.Page.Vault)})
+	if slices.ContainsFunc(sections, func(s section) bool { return s.path == current && s.perVault }) {
+		v.Crumbs = append(v.Crumbs, Link{Text: cmp.Or(v.Page.Vault, "All vaults"), URL: URL("/", "vault", v.Page.Vault)})
 	}
 	for _, s := range sections {
 		if s.roles != nil && !v.HasRole(s.roles...) && (!s.perVault || !v.HasRoleAnywhere(s.roles...)) {
