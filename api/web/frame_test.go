@@ -54,6 +54,32 @@ func TestRequestsFromElsewhereReachNoService(t *testing.T) {
 	}
 }
 
+func TestNoRouteServesAnotherSite(t *testing.T) {
+	for _, route := range New(nil, Options{}).(*frame.Handler).Routes() {
+		method, path, _ := strings.Cut(strings.TrimSuffix(route, "{$}"), " ")
+		switch method {
+		case "/": // matches all unknown paths
+			continue
+		case "DIALOG":
+			method, path = "GET", "/?dialog="+path
+		}
+		for _, site := range []string{"cross-site", "same-site"} {
+			if got := responseTo(method, path, "Sec-Fetch-Site", site, "Sec-Fetch-Mode", "cors"); got.Code != 403 {
+				t.Errorf("%s by a script of a %s page: status %d", route, site, got.Code)
+			}
+			if strings.HasPrefix(path, "/assets/") || strings.HasPrefix(path, "/sso/") ||
+				slices.Contains([]string{"GET /login", "GET /link"}, route) {
+				continue // public
+			}
+			got := responseTo(method, path, "Sec-Fetch-Site", site, "Sec-Fetch-Mode", "navigate",
+				"Sec-Fetch-Dest", "document", "Cookie", "__Host-hizo=session")
+			if got.Code != 403 && !strings.Contains(got.Body.String(), "Open this screen?") {
+				t.Errorf("%s by a link or form of a %s page: status %d", route, site, got.Code)
+			}
+		}
+	}
+}
+
 func TestAssetsAreSmall(t *testing.T) {
 	total := 0
 	for _, route := range New(nil, Options{}).(*frame.Handler).Routes() {

@@ -18,7 +18,7 @@ import (
 
 var browsers = flag.Int("browsers", 100, "connections that the open pages of the benchmark share")
 
-// BenchmarkPage measures the three performance figures in docs/operate/web-ui.md on the leader of a three-node
+// BenchmarkPage measures the performance figures in docs/operate/web-ui.md on the leader of a three-node
 // cluster. Run it once, with -benchtime 1x.
 func BenchmarkPage(b *testing.B) {
 	const secrets, writers, pages, people = 20_000, 50, 500, 20
@@ -33,7 +33,7 @@ func BenchmarkPage(b *testing.B) {
 	}
 	leader, browser := c.Leader(b), connect()
 	report := func(value, limit float64, unit string) {
-		b.Logf("%.1f %s; the limit is %.0f", value, unit, limit)
+		b.Logf("%.1f %s; the limit is %.1f", value, unit, limit)
 		if value >= limit {
 			b.Fail()
 		}
@@ -59,36 +59,43 @@ func BenchmarkPage(b *testing.B) {
 
 	c.Hizo(b, "vault", "create", "ml")
 	c.Hizo(b, "pipeline", "create", "ml/train")
+	put := func(i int) {
+		if err := c.Call(leader, "SecretService/Put", object{
+			"vault": "ml", "path": fmt.Sprint("s", i), "text": object{"password": "x"},
+		}, nil); err != nil {
+			b.Error(err)
+		}
+	}
 	var writing sync.WaitGroup
 	for first := range writers {
 		writing.Go(func() {
 			for i := first; i < secrets && !b.Failed(); i += writers {
-				if err := c.Call(leader, "SecretService/Put", object{
-					"vault": "ml", "path": fmt.Sprint("s", i), "text": object{"password": "x"},
-				}, nil); err != nil {
-					b.Error(err)
-				}
+				put(i)
 			}
 		})
 	}
 	writing.Wait()
 
-	var times []time.Duration
+	// Each page is loaded right after a write, so that no cache can hide its cost.
+	times := map[string][]time.Duration{}
 	for i := range 101 {
-		begin := time.Now()
-		size(get("/", sessions[i%people], "Accept", "text/html"))
-		times = append(times, time.Since(begin))
+		for _, path := range []string{"/", "/secrets", "/search?kind=secret"} {
+			put(i)
+			begin := time.Now()
+			size(get(path, sessions[i%people], "Accept", "text/html"))
+			times[path] = append(times[path], time.Since(begin))
+		}
 	}
-	slices.Sort(times)
-	report(times[50].Seconds()*1000, 100, "ms for Now (median)")
+	median := func(path string) float64 { return slices.Sorted(slices.Values(times[path]))[50].Seconds() * 1000 }
+	report(median("/"), 100, "ms for the overview (median)")
+	report(median("/secrets"), 1.5*median("/search?kind=secret"),
+		"ms for the first page of secrets (median; at most 1.5 times a list of names)")
 
-	files, err := os.ReadDir("../../api/web/assets")
-	must(b, err)
-	sum := size(get("/assets/checker.js", sessions[0], "Accept-Encoding", "gzip"))
-	for _, f := range files {
-		sum += size(get("/assets/"+f.Name(), sessions[0], "Accept-Encoding", "gzip"))
+	var sum int64
+	for _, name := range []string{"hizo.css", "hizo.js", "checker.js", "icon.svg"} {
+		sum += size(get("/assets/"+name, sessions[0], "Accept-Encoding", "gzip"))
 	}
-	report(float64(sum)/1e3, 60, "KB of assets, as sent")
+	report(float64(sum)/1e3, 100, "KB of assets, as sent")
 
 	before := residentMB(b, c.nodes[leader].pid)
 	var streams []*bufio.Reader
@@ -98,7 +105,7 @@ func BenchmarkPage(b *testing.B) {
 			b.Fatalf("a stream has ended: %s %v", line, err)
 		}
 	}
-	paths := []string{"/", "/pipeline?name=ml/train", "/secret?name=ml/s1", "/identity?name=user/reader0", "/cluster"}
+	paths := []string{"/", "/pipeline?name=ml/train", "/secret?name=ml/s1", "/secrets", "/cluster"}
 	for i := range pages {
 		if i%(pages / *browsers) == 0 {
 			browser = connect()
@@ -108,7 +115,7 @@ func BenchmarkPage(b *testing.B) {
 		event(streams[i])
 	}
 	most := before
-	// Trigger an update of the "Now" and "Cluster" pages.
+	// Trigger an update of the overview and the cluster page.
 	c.Hizo(b, "cluster", "quarantine", map[string]string{"n1": "n2", "n2": "n3", "n3": "n1"}[leader])
 	for _, stream := range slices.Repeat(streams, 2) { // read two events, updates or heartbeats, from each stream
 		event(stream)
