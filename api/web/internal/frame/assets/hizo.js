@@ -196,7 +196,7 @@ async function ask(address, body) {
 async function refresh() {
   const reply = await ask(here());
   if (!reply.tree) return;
-  update([["div", { id: "screen" }, ...reply.tree]]);
+  update([["div", { id: "screen", class: "stack" }, ...reply.tree]]);
   if (root.dataset.live === "ended") listen();
 }
 
@@ -491,6 +491,7 @@ async function submit(form, pressed) {
     else if (reply.message && !reply.value) await refresh();
     const into = reply.into && byId(reply.into);
     if (into) into.replaceChildren(...(reply.tree ?? []).map(build));
+    if (into) into.scrollIntoView({ block: "nearest" }); // in a narrow window, it is below the fields
     say(reply.message && note("good", reply.message), reply.value && valueTree(reply.value), ...(into ? [] : reply.tree ?? []));
     if (inDialog && done) {
       form.classList.add("done");
