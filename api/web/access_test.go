@@ -16,6 +16,10 @@ const (
 	invitation = "&password=" + apitest.Password + testNonce
 )
 
+var roleCases = []routeCase{
+	{scopeVault, "principal=bob&role=Writer&vault=@&path=x"}, {scopeCluster, "principal=bob&role=Auditor"},
+}
+
 var accessRoutes = map[string][]routeCase{
 	"GET /users":            {{scopeVault, "vault=@"}, {scopeSelf, ""}},
 	"GET /user":             {{scopeCluster, "name=bob"}, {scopeCluster, "name=bob&tab=values"}},
@@ -38,8 +42,8 @@ var accessRoutes = map[string][]routeCase{
 		{scopeCluster, "name=bob&answer.exists=use" + invitation},
 	},
 	"POST /users/link":   {{scopeCluster, "user=bob" + testNonce}},
-	"POST /roles/grant":  {{scopeVault, "principal=bob&role=Writer&vault=@&path=x"}, {scopeCluster, "principal=bob&role=Auditor"}},
-	"POST /roles/revoke": {{scopeVault, "principal=bob&role=Writer&vault=@&path=x"}, {scopeCluster, "principal=bob&role=Auditor"}},
+	"POST /roles/grant":  roleCases,
+	"POST /roles/revoke": roleCases,
 	"POST /identities/stop": {
 		{scopeVault, "principal=workload/@/job&rotate=@/db"}, {scopeCluster, "principal=user/bob"},
 	},
@@ -50,8 +54,12 @@ var accessRoutes = map[string][]routeCase{
 }
 
 var accessPages = []pageCase{
-	{"lena", "/users", []string{"Writer in a", "Revoke PipelineOwner in a", "Grant role", "!bert", "!Invite user", "!/user?name="}},
-	{"lena", "/users?dialog=invite", []string{`action="/roles/grant"`, "Vault a<", "!Vault b<", "!Whole cluster", "!Operator"}},
+	{"lena", "/users", []string{
+		"Writer in a", "Revoke PipelineOwner in a", "Grant role", "!bert", "!Invite user", "!/user?name=",
+	}},
+	{"lena", "/users?dialog=invite", []string{
+		`action="/roles/grant"`, "Vault a<", "!Vault b<", "!Whole cluster", "!Operator",
+	}},
 	{"lena", "/users?dialog=stop-identity&d.principal=workload/a/job", []string{"Stop now"}},
 	{"lena", "/workload/stopped?name=a/job", []string{"is enabled", "Values received"}},
 	{"olga", "/account?dialog=invite", []string{"Only a SecurityEngineer", `!action="/roles`}},
@@ -72,7 +80,8 @@ var accessPages = []pageCase{
 var accessFields = pasteRules{
 	stored: []string{"/users/invite name"},
 	valid: map[string]string{
-		"/users/invite name": "nina", "/users/invite password": apitest.Password, "/users/invite role": "PipelineOwner",
+		"/users/invite name": "nina", "/users/invite password": apitest.Password, "/users/invite role": "Writer",
+		"/users/invite vault": "ml", "/roles/grant role": "Writer", "/roles/grant vault": "ml",
 		"/roles/grant principal": "bob", "/policies/save text": anyPolicy,
 	},
 }
@@ -127,7 +136,8 @@ func TestRevokeAClusterWideRoleInAVaultsList(t *testing.T) {
 	t.Parallel()
 	s := startSite(t, nil)
 	page := s.logIn("bob").view("/users?vault=ml&dialog=revoke-role&d.principal=user/bob&d.role=SecurityEngineer")
-	contains(t, "the dialog", page, `name="role" value="SecurityEngineer">`, `name="vault" value=""><input type="hidden" name="path"`)
+	contains(t, "the dialog", page, `name="role" value="SecurityEngineer">`,
+		`name="vault" value=""><input type="hidden" name="path"`)
 }
 
 func TestEditAPolicy(t *testing.T) {
@@ -141,8 +151,8 @@ func TestEditAPolicy(t *testing.T) {
 		return got.Problem + strings.Join(strings.Fields(words.ReplaceAllString(string(got.Tree), " ")), " ")
 	}
 	statement := func(effect, action, rest string) string {
-		return fmt.Sprintf(`%s (principal == Hizo::Workload::"a/job", action == Hizo::Action::%q, resource in Hizo::Vault::"a") %s;`,
-			effect, action, rest)
+		return fmt.Sprintf(`%s (principal == Hizo::Workload::"a/job", action == Hizo::Action::%q, `+
+			`resource in Hizo::Vault::"a") %s;`, effect, action, rest)
 	}
 	permit := statement("permit", "inject", "")
 
@@ -156,12 +166,13 @@ func TestEditAPolicy(t *testing.T) {
 	contains(t, "a forbid", preview(statement("forbid", "inject", "")), "workload/a/job loses inject on 1 secret a/db")
 	contains(t, "a condition", preview(statement("forbid", "inject", `when { context.method == "password" }`)),
 		"has other conditions for inject")
-	contains(t, "another action", preview(statement("permit", "list", "")), "is partial", "Not compared: list")
+	contains(t, "another action", preview(statement("permit", "list", "")), "is partial", "Not fully compared: list")
 
 	unsaved := string(sam.submit("/policies/save", form(permit)).Tree)
 	contains(t, "saving without a preview", unsaved, "Not saved yet")
 	previewed := "&previewed=" + regexp.MustCompile(`[0-9a-f]{64}`).FindString(unsaved)
-	contains(t, "saving another text", string(sam.submit("/policies/save", form(anyPolicy)+previewed).Tree), "Not saved yet")
+	contains(t, "saving another text", string(sam.submit("/policies/save", form(anyPolicy)+previewed).Tree),
+		"Not saved yet")
 	if _, err := s.Engineer.Policies().GetPolicy(t.Context(), &hizov1.GetPolicyRequest{Name: "p"}); err == nil {
 		t.Error("the policy was saved without a preview")
 	}

@@ -72,7 +72,8 @@ func TestInviteAUser(t *testing.T) {
 	p.Type("Path", "vendors")
 	p.Press("Enter")
 	p.Wait("A Writer always has one vault")
-	p.Until(`document.querySelector("[name=vault]").ariaInvalid && document.querySelector("dialog [name=name]").value == "noor" &&
+	p.Until(`document.querySelector("[name=vault]").ariaInvalid &&
+		document.querySelector("dialog [name=name]").value == "noor" &&
 		!document.querySelector("[name=password]").value && sessionStorage.touches == 0`)
 	p.Axe()
 	p.Screenshot("invite")
@@ -228,7 +229,8 @@ func TestCreateEditAndDeleteAPolicy(t *testing.T) {
 	p.Type("Cedar text", strings.Replace(text, "inject", "injekt", 1))
 	p.Click("Preview")
 	p.Wait("Line 3, column")
-	p.Until(`document.querySelector("textarea").ariaInvalid && document.querySelector("textarea").value.includes("injekt")`)
+	p.Until(`document.querySelector("textarea").ariaInvalid &&
+		document.querySelector("textarea").value.includes("injekt")`)
 	p.Axe()
 	p.Screenshot("policy-error")
 	p.Type("Cedar text", text)

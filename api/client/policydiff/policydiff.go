@@ -13,9 +13,9 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 )
 
-// Actions returns the actions that Compare examines. A policy can also affect others, such as list
-// and lease.
-func Actions() []string { return []string{"reveal", "inject", "connect", "put"} }
+// Actions returns the actions that Compare examines for all principals. It examines put only for
+// Writers, and other actions, such as list and lease, not at all.
+func Actions() []string { return []string{"reveal", "inject", "connect"} }
 
 // Draft is the new state of a policy. An empty Text deletes the policy.
 type Draft struct{ Name, Text string }

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -45,6 +46,15 @@ func loadEditor(r *frame.Request) (page frame.Page, err error) {
 		page.Commands[0] += frame.Command(" --without", p.GetName())
 	}
 	return page, err
+}
+
+// lineNumbers returns the text of the editor's gutter. The style sheet clips it to the text area.
+func lineNumbers() string {
+	var b strings.Builder
+	for i := range 999 {
+		b.WriteString(strconv.Itoa(i+1) + "\n")
+	}
+	return b.String()
 }
 
 func draftOf(r *frame.Request) policydiff.Draft {

@@ -106,7 +106,9 @@ func (v *identity) loadValues(r *frame.Request) {
 		}
 	}
 	rotate, v.Replace = sortedSet(rotate), sortedSet(v.Replace)
-	v.Rotated = slices.DeleteFunc(sortedSet(v.Rotated), func(secret string) bool { return slices.Contains(rotate, secret) })
+	v.Rotated = slices.DeleteFunc(sortedSet(v.Rotated), func(secret string) bool {
+		return slices.Contains(rotate, secret)
+	})
 	v.ValuesErr = err
 	v.Partial = err != nil || what.GetNextBefore() != 0 || what.GetGap() != nil || len(rotate) > hizov1.MaxStopRotations
 	for _, secret := range rotate[:min(len(rotate), hizov1.MaxStopRotations)] {

@@ -104,7 +104,7 @@ type policyView struct {
 	frame.Viewer
 	policySummary
 	Edits    bool
-	Lines    int
+	Lines    []string
 	Mentions []frame.Link
 }
 
@@ -115,7 +115,7 @@ func loadPolicy(r *frame.Request) (frame.Page, error) {
 	}
 	v := policyView{
 		Viewer: r.Viewer, policySummary: summarize(p), Edits: r.HasRole(policy.SecurityEngineer) && !p.GetShipped(),
-		Lines: strings.Count(strings.TrimSuffix(p.GetText(), "\n"), "\n") + 1,
+		Lines: strings.Split(strings.TrimSuffix(p.GetText(), "\n"), "\n"),
 	}
 	for _, mentioned := range v.Names {
 		link := frame.Link{Text: mentioned, URL: identityURL(mentioned)}
@@ -125,13 +125,4 @@ func loadPolicy(r *frame.Request) (frame.Page, error) {
 		v.Mentions = append(v.Mentions, link)
 	}
 	return frame.Page{Title: p.GetName(), Commands: []string{frame.Command("hizo policy show", p.GetName())}, Data: v}, nil
-}
-
-// lineNumbers returns the numbers from 1 to n, one per line.
-func lineNumbers(n int) string {
-	var b strings.Builder
-	for i := range n {
-		b.WriteString(strconv.Itoa(i+1) + "\n")
-	}
-	return b.String()
 }

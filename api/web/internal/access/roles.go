@@ -74,9 +74,8 @@ func loadGrant(r *frame.Request) (frame.Page, error) {
 			f.Users = append(f.Users, strings.TrimPrefix(u.GetPrincipal(), "user/"))
 		}
 	}
-	return frame.Page{Title: "Grant role", Data: f, Commands: []string{
-		roleCommand("grant", &hizov1.RoleRequest{Role: "ROLE", Name: cmp.Or(f.Principal, "NAME"), Vault: cmp.Or(f.Vault, "VAULT")}),
-	}}, err
+	example := &hizov1.RoleRequest{Role: "ROLE", Name: cmp.Or(f.Principal, "NAME"), Vault: cmp.Or(f.Vault, "VAULT")}
+	return frame.Page{Title: "Grant role", Data: f, Commands: []string{roleCommand("grant", example)}}, err
 }
 
 func roleCommand(verb string, req *hizov1.RoleRequest) string {
