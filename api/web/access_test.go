@@ -78,7 +78,7 @@ var accessPages = []pageCase{
 
 // accessFields holds the rules for the fields of this area in TestPastedValuesAreNotStored.
 var accessFields = pasteRules{
-	stored: []string{"/users/invite name"},
+	stored: []string{"/users/invite name", "/roles/grant path"},
 	valid: map[string]string{
 		"/users/invite name": "nina", "/users/invite password": apitest.Password, "/users/invite role": "Writer",
 		"/users/invite vault": "ml", "/roles/grant role": "Writer", "/roles/grant vault": "ml",

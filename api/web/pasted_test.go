@@ -36,7 +36,7 @@ var pasteCanaries = flag.Bool("pasted", false, "paste a canary into every field 
 type pasteRules struct {
 	stored []string // fields whose text is meant to be stored
 	// valid holds text for the fields that a page leaves empty. Without it, a form would be rejected
-	// before the canary is sent anywhere. Other fields get "x".
+	// before the canary is sent anywhere. Other fields get "x". "PATH FIELD" also overrides a choice.
 	valid map[string]string
 }
 
@@ -98,8 +98,8 @@ func formsIn(page *url.URL, body []byte) (forms []form) {
 					value = cmp.Or(attribute(option, "value"), option.FirstChild.Data)
 				}
 			}
-			if value == "" && strings.EqualFold(attribute(n, "method"), "post") {
-				value = cmp.Or(validFields[action+" "+name], validFields[name], "x")
+			if strings.EqualFold(attribute(n, "method"), "post") {
+				value = cmp.Or(validFields[action+" "+name], value, validFields[name], "x")
 			}
 			if name != "" {
 				fields.Set(name, value)
