@@ -1257,12 +1257,14 @@ func (x *ReencryptResponse) GetItems() []*ReencryptResponse_Item {
 }
 
 type ListPipelinesResponse_Item struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
-	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	Identities    uint32                 `protobuf:"varint,3,opt,name=identities,proto3" json:"identities,omitempty"` // number of workloads that run it
-	Variables     uint32                 `protobuf:"varint,4,opt,name=variables,proto3" json:"variables,omitempty"`
-	CreatedUnix   int64                  `protobuf:"varint,5,opt,name=created_unix,json=createdUnix,proto3" json:"created_unix,omitempty"`
+	state       protoimpl.MessageState `protogen:"open.v1"`
+	Vault       string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
+	Name        string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	Identities  uint32                 `protobuf:"varint,3,opt,name=identities,proto3" json:"identities,omitempty"` // number of workloads that run it
+	Variables   uint32                 `protobuf:"varint,4,opt,name=variables,proto3" json:"variables,omitempty"`
+	CreatedUnix int64                  `protobuf:"varint,5,opt,name=created_unix,json=createdUnix,proto3" json:"created_unix,omitempty"`
+	// the workloads, users and groups that may run it; empty if the caller may not get the pipeline
+	Runners       []string `protobuf:"bytes,6,rep,name=runners,proto3" json:"runners,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1330,6 +1332,13 @@ func (x *ListPipelinesResponse_Item) GetCreatedUnix() int64 {
 		return x.CreatedUnix
 	}
 	return 0
+}
+
+func (x *ListPipelinesResponse_Item) GetRunners() []string {
+	if x != nil {
+		return x.Runners
+	}
+	return nil
 }
 
 type ReencryptRequest_Item struct {
@@ -1500,10 +1509,10 @@ const file_hizov1_pipeline_proto_rawDesc = "" +
 	"\x14ListPipelinesRequest\x12\x14\n" +
 	"\x05vault\x18\x01 \x01(\tR\x05vault\x12\x14\n" +
 	"\x05after\x18\x02 \x01(\tR\x05after\x12\x14\n" +
-	"\x05limit\x18\x03 \x01(\rR\x05limit\"\xfa\x01\n" +
+	"\x05limit\x18\x03 \x01(\rR\x05limit\"\x94\x02\n" +
 	"\x15ListPipelinesResponse\x129\n" +
 	"\x05items\x18\x01 \x03(\v2#.hizo.v1.ListPipelinesResponse.ItemR\x05items\x12\x12\n" +
-	"\x04more\x18\x02 \x01(\bR\x04more\x1a\x91\x01\n" +
+	"\x04more\x18\x02 \x01(\bR\x04more\x1a\xab\x01\n" +
 	"\x04Item\x12\x14\n" +
 	"\x05vault\x18\x01 \x01(\tR\x05vault\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1e\n" +
@@ -1511,7 +1520,8 @@ const file_hizov1_pipeline_proto_rawDesc = "" +
 	"identities\x18\x03 \x01(\rR\n" +
 	"identities\x12\x1c\n" +
 	"\tvariables\x18\x04 \x01(\rR\tvariables\x12!\n" +
-	"\fcreated_unix\x18\x05 \x01(\x03R\vcreatedUnix\">\n" +
+	"\fcreated_unix\x18\x05 \x01(\x03R\vcreatedUnix\x12\x18\n" +
+	"\arunners\x18\x06 \x03(\tR\arunners\">\n" +
 	"\x12GetPipelineRequest\x12\x14\n" +
 	"\x05vault\x18\x01 \x01(\tR\x05vault\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\"A\n" +
