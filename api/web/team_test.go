@@ -149,6 +149,7 @@ func (s *site) populate(vault string) {
 	s.Put(vault, "db", "password", "canary-value")
 	s.Put(vault, "key", "password", "canary-value")
 	s.Workload(vault+"/job", "")
+	s.bind(vault)
 	s.Share("hizo://"+vault+"/db", "c")
 	ok(admin.Identities().GrantRole(ctx,
 		&hizov1.RoleRequest{Role: "Writer", Name: "workload/" + vault + "/job", Vault: vault, Path: "db"}))

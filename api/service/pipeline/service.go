@@ -352,25 +352,11 @@ func (s *Service) ListPipelines(
 		items, next := request.FillPage(s.limits.NewPage(limit), list, func(p fsm.Pipeline) *hizov1.ListPipelinesResponse_Item {
 			return &hizov1.ListPipelinesResponse_Item{
 				Vault: p.Vault, Name: p.Name, Identities: uint32(len(p.Identities)),
-				Variables: uint32(len(p.Variables)), CreatedUnix: p.Created / 1000, Runners: s.visibleRunners(a, &p),
+				Variables: uint32(len(p.Variables)), CreatedUnix: p.Created / 1000, Runners: grant.Runners(a.Store, &p),
 			}
 		})
 		return &hizov1.ListPipelinesResponse{Items: items, More: next != ""}, nil
 	})
-}
-
-// visibleRunners returns the principals that may run a pipeline, or nil if GetPipeline would not
-// show them to the caller.
-func (s *Service) visibleRunners(a *gate.Attempt, p *fsm.Pipeline) []string {
-	runners := grant.Runners(a.Store, p)
-	t := request.OnPipeline(policy.PipelineShow, name.PipelineName{Vault: p.Vault, Name: p.Name}, "")
-	for grantee := range a.Caller.Grantees() {
-		t.Granted = t.Granted || slices.Contains(runners, grantee)
-	}
-	if len(runners) == 0 || !s.gate.Allows(a, t) {
-		return nil
-	}
-	return runners
 }
 
 // loadPipeline returns the current state of a pipeline.

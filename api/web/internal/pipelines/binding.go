@@ -15,6 +15,9 @@ import (
 	"github.com/hizo/hizo/api/web/internal/frame"
 )
 
+// tokenSeconds is the maximum lifetime of the tokens that are issued through a new binding.
+const tokenSeconds = 3600
+
 type binding struct {
 	*hizov1.Binding
 	Platform *platform
@@ -68,6 +71,19 @@ func bindingsByWorkload(r *frame.Request, vault string) (map[string][]binding, e
 		out[b.Workload] = append(out[b.Workload], binding{b, guessPlatform(issuer, b.Match), issuer})
 	}
 	return out, err
+}
+
+// bindingsOf returns the bindings of a workload, with the whole text of their conditions.
+func bindingsOf(r *frame.Request, workload string) ([]binding, error) {
+	all, err := bindingsByWorkload(r, name.VaultOf(workload))
+	list := all[workload]
+	for i := range list {
+		if err == nil && list[i].Condition != "" {
+			list[i].Binding, err = hizov1.NewIssuerServiceClient(r.Conn).GetBinding(r.Ctx,
+				&hizov1.GetBindingRequest{Name: list[i].Name})
+		}
+	}
+	return list, err
 }
 
 // bindingChoice is the data of the template "workload-binding".
@@ -134,7 +150,9 @@ func (c *bindingChoice) commands(workload string) []string {
 
 // readBinding returns the binding that the template "workload-binding" has submitted, without a name.
 func readBinding(r *frame.Request, workload string) (*hizov1.Binding, error) {
-	b := &hizov1.Binding{Issuer: r.Get("issuer"), Workload: workload, Condition: r.Get("condition")}
+	b := &hizov1.Binding{
+		Issuer: r.Get("issuer"), Workload: workload, Condition: r.Get("condition"), MaxTtlSeconds: tokenSeconds,
+	}
 	if _, err := name.Issuer(b.Issuer); err != nil {
 		return nil, frame.InvalidField("issuer", "Select the issuer that signs the job's tokens.")
 	}
@@ -178,10 +196,9 @@ func putBinding(r *frame.Request, step int, b *hizov1.Binding) error {
 	}
 	taken := map[string]bool{}
 	for _, old := range list {
-		// The list has only the start of a long condition, so such a binding never counts as equal.
-		taken[old.Name] = !proto.Equal(b,
-			&hizov1.Binding{Issuer: old.Issuer, Workload: old.Workload, Match: old.Match, Condition: old.Condition}) ||
-			len(old.Carry) > 0
+		settings := proto.CloneOf(old)
+		settings.Name, settings.By, settings.CreatedUnix = "", "", 0
+		taken[old.Name] = !proto.Equal(b, settings)
 	}
 	base := withoutVault(b.Workload) + "-" + b.Issuer
 	base = vault + "/" + strings.TrimRight(base[:min(len(base), name.MaxPolicy-len("-9999"))], "-_.")

@@ -26,22 +26,19 @@ func Register(h *frame.Handler) {
 	h.Screen("/workload", frame.Screen{Template: "workload", Load: loadWorkload, Section: "/workloads", Live: true})
 
 	const confirm = "pipelines-confirm"
-	for dialog, d := range map[string]frame.Dialog{
-		"new-pipeline":       {Template: "pipeline-new", Load: loadNewPipeline, Icon: "pipe", Class: "medium"},
-		"grant-reference":    {Template: "pipeline-grant", Load: loadGrant, Icon: "key", Class: "medium"},
-		"encrypted-variable": {Template: "pipeline-declare", Load: loadDeclare, Icon: "shield", Class: "medium"},
-		"access-request":     {Template: "pipeline-request", Load: loadAccessRequest, Icon: "shield"},
-		"allow-runner":       {Template: "pipeline-allow", Load: loadAllow, Icon: "user"},
-		"remove-runner":      {Template: confirm, Load: loadDisallow},
-		"remove-variable":    {Template: confirm, Load: loadRemoveVariable},
-		"delete-pipeline":    {Template: confirm, Load: loadDeletePipeline},
-		"new-workload":       {Template: "workload-new", Load: loadNewWorkload, Icon: "box", Class: "medium"},
-		"new-binding":        {Template: "workload-bind", Load: loadNewBinding, Icon: "box", Class: "medium"},
-		"delete-binding":     {Template: confirm, Load: loadDeleteBinding},
-		"enable-workload":    {Template: confirm, Load: loadEnable},
-	} {
-		h.Dialog(dialog, d)
-	}
+	h.Dialog("new-pipeline", frame.Dialog{Template: "pipeline-new", Load: loadNewPipeline, Icon: "pipe", Class: "medium"})
+	h.Dialog("grant-reference", frame.Dialog{Template: "pipeline-grant", Load: loadGrant, Icon: "key", Class: "medium"})
+	h.Dialog("encrypted-variable", frame.Dialog{Template: "pipeline-declare", Load: loadDeclare, Icon: "shield"})
+	h.Dialog("access-request", frame.Dialog{Template: "pipeline-request", Load: loadAccessRequest, Icon: "shield"})
+	h.Dialog("allow-runner", frame.Dialog{Template: "pipeline-allow", Load: loadAllow, Icon: "user"})
+	h.Dialog("remove-runner", frame.Dialog{Template: confirm, Load: loadDisallow})
+	h.Dialog("remove-variable", frame.Dialog{Template: confirm, Load: loadRemoveVariable})
+	h.Dialog("delete-pipeline", frame.Dialog{Template: confirm, Load: loadDeletePipeline})
+	h.Dialog("new-workload", frame.Dialog{Template: "workload-new", Load: loadNewWorkload, Icon: "box", Class: "medium"})
+	h.Dialog("new-binding", frame.Dialog{Template: "workload-bind", Load: loadNewBinding, Icon: "box", Class: "medium"})
+	h.Dialog("delete-binding", frame.Dialog{Template: confirm, Load: loadDeleteBinding})
+	h.Dialog("enable-workload", frame.Dialog{Template: confirm, Load: loadEnable})
+
 	for path, do := range map[string]func(*frame.Request) (frame.Outcome, error){
 		"/pipeline/create":   createPipeline,
 		"/pipeline/grant":    onPipeline(grant),

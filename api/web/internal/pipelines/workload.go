@@ -65,9 +65,8 @@ func loadWorkload(r *frame.Request) (_ frame.Page, err error) {
 	commands := []string{frame.Command("hizo workload show", id)}
 	switch tab {
 	case "":
-		var all map[string][]binding
-		all, err = bindingsByWorkload(r, v.Vault)
-		v.Bindings, commands = all[id], append(commands, frame.Command("hizo auth binding list", v.Vault))
+		v.Bindings, err = bindingsOf(r, id)
+		commands = append(commands, frame.Command("hizo auth binding list", v.Vault))
 	case "activity":
 		v.Activity, err = loadActivity(r, v.Identity.Principal)
 		what := frame.Command("hizo audit what", v.Identity.Principal)
