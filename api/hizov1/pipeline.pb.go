@@ -1257,14 +1257,13 @@ func (x *ReencryptResponse) GetItems() []*ReencryptResponse_Item {
 }
 
 type ListPipelinesResponse_Item struct {
-	state       protoimpl.MessageState `protogen:"open.v1"`
-	Vault       string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
-	Name        string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	Identities  uint32                 `protobuf:"varint,3,opt,name=identities,proto3" json:"identities,omitempty"` // number of workloads that run it
-	Variables   uint32                 `protobuf:"varint,4,opt,name=variables,proto3" json:"variables,omitempty"`
-	CreatedUnix int64                  `protobuf:"varint,5,opt,name=created_unix,json=createdUnix,proto3" json:"created_unix,omitempty"`
-	// the workloads, users and groups that may run it; empty if the caller may not get the pipeline
-	Runners       []string `protobuf:"bytes,6,rep,name=runners,proto3" json:"runners,omitempty"`
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Vault         string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
+	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	Identities    uint32                 `protobuf:"varint,3,opt,name=identities,proto3" json:"identities,omitempty"` // number of workloads that run it
+	Variables     uint32                 `protobuf:"varint,4,opt,name=variables,proto3" json:"variables,omitempty"`
+	CreatedUnix   int64                  `protobuf:"varint,5,opt,name=created_unix,json=createdUnix,proto3" json:"created_unix,omitempty"`
+	Runners       []string               `protobuf:"bytes,6,rep,name=runners,proto3" json:"runners,omitempty"` // the workloads, users and groups that may run it
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
