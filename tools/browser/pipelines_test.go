@@ -90,6 +90,7 @@ func waitInPart(p *Page, selector, text string) {
 func TestCreateAPipelineAndRunAJob(t *testing.T) {
 	c := Shared(t)
 	c.Hizo(t, "vault", "create", "nlp-new")
+	c.Hizo(t, "vault", "delegate", "nlp-new")
 	c.Hizo(t, "secret", "put", "nlp-new/db", "password=first-password", "username=trainer")
 	c.Hizo(t, "secret", "put", "nlp-new/hub", "HF_TOKEN=first-token")
 	p := c.As(t, "SecurityEngineer in nlp-new")

@@ -24,7 +24,7 @@ type pipelineView struct {
 // variableRow is one variable of a run, or one of the references in a template.
 type variableRow struct {
 	*hizov1.CheckPipelineResponse_Variable
-	Secret string // VAULT/PATH, if the user can open that secret
+	Secret string // VAULT/PATH, if the secret is readable and the user can open it
 	// Via is the wildcard reference or the template that the row comes from, if any.
 	Via string
 	Key string // argument for SetVariablesRequest.Unset; "" if the user cannot remove the variable
@@ -85,7 +85,7 @@ func loadPipeline(r *frame.Request) (frame.Page, error) {
 func (v *pipelineView) rowOf(checked *hizov1.CheckPipelineResponse_Variable) variableRow {
 	row := variableRow{CheckPipelineResponse_Variable: checked}
 	source, err := name.ParseGrant(checked.Source)
-	if err == nil && v.Sees(source.Vault) {
+	if err == nil && checked.Version != 0 && v.Sees(source.Vault) {
 		row.Secret = source.Resource.String()
 	}
 	stored := findVariable(v.Pipeline, checked.Name)

@@ -57,7 +57,7 @@ type pipelinesView struct {
 var pipelineReaders = []string{policy.SecurityEngineer, policy.PipelineOwner, policy.Auditor}
 
 var pipelineTable = frame.Table[*pipelineRow]{
-	Placeholder: "Filter by name, workload or user", DefaultSort: "name",
+	Placeholder: "Filter by name or workload", DefaultSort: "name",
 	Text: func(p *pipelineRow) string { return p.ID + " " + strings.Join(p.Runners, " ") },
 	Filters: []frame.Filter[*pipelineRow]{
 		{Key: "failing", Label: "Failing", Match: func(p *pipelineRow) bool { return p.State == stateFailing }},

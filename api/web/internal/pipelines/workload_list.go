@@ -25,7 +25,7 @@ type workloadsView struct {
 }
 
 var workloadTable = frame.Table[*workloadRow]{
-	Placeholder: "Filter by name, pipeline or claim", DefaultSort: "name",
+	Placeholder: "Filter by name or claim", DefaultSort: "name",
 	Text: func(w *workloadRow) string {
 		words := []string{w.ID, w.Pipeline}
 		for _, b := range w.Bindings {
