@@ -13,6 +13,7 @@ import (
 
 	"github.com/hizo/hizo/api/apierror"
 	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/name"
 )
 
 // ErrNoPage is the error for a URL that names no screen, tab or dialog.
@@ -106,8 +107,15 @@ type problemView struct {
 // redact removes text from err that the user entered and that may be a secret. It logs an internal
 // error of the web UI, because the page does not show its text.
 func (r *Request) redact(err error) error {
-	err = apierror.Elide(err, slices.Concat(slices.Collect(maps.Values(r.Form))...))
-	if _, fromService := status.FromError(err); !fromService && ReasonOf(err) == hizov1.ReasonInternal {
+	inputs := slices.Concat(slices.Collect(maps.Values(r.Form))...)
+	// A service elides its own inputs, but not a field that the form has joined into VAULT/NAME.
+	if st, isStatus := status.FromError(err); isStatus {
+		elided := st.Proto()
+		elided.Message = name.ElideCredentials(elided.Message, inputs)
+		return status.ErrorProto(elided)
+	}
+	err = apierror.Elide(err, inputs)
+	if ReasonOf(err) == hizov1.ReasonInternal {
 		r.h.logger.Error("a web UI request failed", "route", r.Pattern, "error", err)
 	}
 	return err
