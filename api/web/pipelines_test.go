@@ -67,7 +67,7 @@ var pipelinesPages = []pageCase{
 
 // pipelinesFields holds the rules for the fields of this area in TestPastedValuesAreNotStored.
 var pipelinesFields = pasteRules{
-	stored: []string{"/pipeline/create name", "/workload/create name"},
+	stored: []string{"/pipeline/create name"},
 	valid: map[string]string{
 		"/pipeline/create variable": "A", "/pipeline/create reference": "hizo://ml/db#password",
 		"/pipeline/grant variable": "A", "/pipeline/grant reference": "hizo://ml/db#password",
@@ -103,7 +103,7 @@ func TestPipelineAndWorkloadForms(t *testing.T) {
 			pipeline + "secret=a/db&field=password&as.password=PATH":                     "as.password",
 			pipeline + "variable=&reference=&variable=A&reference=hunter2":               "reference#1",
 			pipeline + "secret=a/db&field=password&reference=hizo://a/x/db%23password":   "variable#0",
-			workload + "platform=kubernetes&claim.kubernetes.io.namespace=a":             "claim.kubernetes.io.serviceaccount.name",
+			workload + "platform=gitlab&claim.ref=main":                                  "claim.project_path",
 			workload + "platform=github&claim.repository=a/b&claim=repository&value=c/d": "claim#0",
 			workload + "platform=oidc&claim=&value=":                                     "claim",
 			"/pipeline/create?vault=a&name=train":                                        "name",
@@ -152,14 +152,15 @@ func TestPipelineAndWorkloadForms(t *testing.T) {
 
 	t.Run("a link requests exactly one reference", func(t *testing.T) {
 		ask := url.QueryEscape("x{hizo://a/db#password}{hizo://a/key#password}")
-		if dialog := lena.dialog("access-request", "pipeline=a/train&ask="+ask); strings.Contains(dialog, "/pipeline/") {
-			t.Error(dialog)
+		if got := lena.dialog("access-request", "pipeline=a/train&ask="+ask); strings.Contains(got, "/pipeline/") {
+			t.Error(got)
 		}
 	})
 
 	t.Run("a new binding replaces no other", func(t *testing.T) {
 		for _, branch := range []string{"main", "next", "main"} {
-			lena.submit("/workload/bind", "workload=a/job&issuer=k8s&platform=gitlab&claim.project_path=o/p&claim.ref="+branch)
+			lena.submit("/workload/bind",
+				"workload=a/job&issuer=k8s&platform=gitlab&claim.project_path=o/p&claim.ref="+branch)
 		}
 		var got []string
 		for _, b := range ok(s.Engineer.Issuers().ListBindings(ctx, &hizov1.ListBindingsRequest{})).Bindings {

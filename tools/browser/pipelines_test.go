@@ -162,7 +162,8 @@ func TestCreateAWorkloadAndLogIn(t *testing.T) {
 	c.Hizo(t, "vault", "create", vault)
 	c.Hizo(t, "secret", "put", vault+"/hub", "HF_TOKEN=first-token")
 	c.Hizo(t, "workload", "create", vault+"/old")
-	run := []string{"run", "--workload-token", scene{vault: vault, workload: "old"}.trust(t, c), "--as", vault + "/release"}
+	token := scene{vault: vault, workload: "old"}.trust(t, c)
+	run := []string{"run", "--workload-token", token, "--as", vault + "/release"}
 	c.Hizo(t, "auth", "binding", "delete", vault+"/ci", "--yes")
 
 	p := c.As(t, "SecurityEngineer")

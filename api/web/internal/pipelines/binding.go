@@ -159,7 +159,8 @@ func readBinding(r *frame.Request, workload string) (*hizov1.Binding, error) {
 	for _, f := range cmp.Or(findPlatform(r.Get("platform")), otherOIDC).Claims {
 		switch value := r.Get("claim." + f.Claim); {
 		case value != "":
-			b.Match = append(b.Match, &hizov1.Claim{Name: f.Claim, Value: f.prefix + strings.TrimPrefix(value, f.prefix)})
+			value = f.prefix + strings.TrimPrefix(value, f.prefix)
+			b.Match = append(b.Match, &hizov1.Claim{Name: f.Claim, Value: value})
 			if f.implies != nil {
 				b.Match = append(b.Match, proto.CloneOf(f.implies))
 			}
@@ -253,6 +254,7 @@ func loadDeleteBinding(r *frame.Request) (frame.Page, error) {
 }
 
 func deleteBinding(r *frame.Request) (frame.Outcome, error) {
-	_, err := hizov1.NewIssuerServiceClient(r.Conn).DeleteBinding(r.Ctx, &hizov1.DeleteBindingRequest{Name: r.Get("binding")})
+	_, err := hizov1.NewIssuerServiceClient(r.Conn).DeleteBinding(r.Ctx,
+		&hizov1.DeleteBindingRequest{Name: r.Get("binding")})
 	return frame.Outcome{Message: "Deleted the binding " + r.Get("binding") + "."}, err
 }

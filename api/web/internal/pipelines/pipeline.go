@@ -188,12 +188,14 @@ func createPipeline(r *frame.Request) (frame.Outcome, error) {
 		return frame.Outcome{}, frame.OnField("name", err)
 	}
 	if len(variables) > 0 {
-		_, err = client.SetVariables(r.Step(1), &hizov1.SetVariablesRequest{Vault: p.Vault, Name: p.Name, Set: variables})
+		_, err = client.SetVariables(r.Step(1),
+			&hizov1.SetVariablesRequest{Vault: p.Vault, Name: p.Name, Set: variables})
 	}
 	if err == nil && runner != "" {
-		_, err = client.SetUsers(r.Step(2), &hizov1.SetUsersRequest{Vault: p.Vault, Name: p.Name, Users: []string{runner}})
+		_, err = client.SetUsers(r.Step(2),
+			&hizov1.SetUsersRequest{Vault: p.Vault, Name: p.Name, Users: []string{runner}})
 	}
-	return created("pipeline "+p.String(), frame.URL("/pipeline", "name", p.String()), err)
+	return created(r, "pipeline "+p.String(), frame.URL("/pipeline", "name", p.String()), err)
 }
 
 func loadDeletePipeline(r *frame.Request) (frame.Page, error) {

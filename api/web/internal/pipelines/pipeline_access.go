@@ -77,7 +77,8 @@ func setRunner(r *frame.Request, p name.PipelineName, remove bool) (err error) {
 	client, who := hizov1.NewPipelineServiceClient(r.Conn), []string{r.Get("runner")}
 	switch {
 	case !isWorkload(who[0]):
-		_, err = client.SetUsers(r.Ctx, &hizov1.SetUsersRequest{Vault: p.Vault, Name: p.Name, Users: who, Remove: remove})
+		_, err = client.SetUsers(r.Ctx,
+			&hizov1.SetUsersRequest{Vault: p.Vault, Name: p.Name, Users: who, Remove: remove})
 	case remove:
 		_, err = client.SetIdentities(r.Ctx, &hizov1.SetIdentitiesRequest{Vault: p.Vault, Name: p.Name, Remove: who})
 	default:
@@ -89,7 +90,8 @@ func setRunner(r *frame.Request, p name.PipelineName, remove bool) (err error) {
 // requestURL returns a link that a user sends to a SecurityEngineer. It opens a form that adds the
 // missing reference, encrypted variable or user to the pipeline.
 func requestURL(pipeline, missing string) string {
-	return frame.URL("/pipeline", "name", pipeline, "dialog", "access-request", "d.pipeline", pipeline, "d.ask", missing)
+	return frame.URL("/pipeline", "name", pipeline, "dialog", "access-request",
+		"d.pipeline", pipeline, "d.ask", missing)
 }
 
 // requestView is an access request for a user, a reference, or else an encrypted variable.

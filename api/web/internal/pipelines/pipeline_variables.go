@@ -185,7 +185,8 @@ func loadGrant(r *frame.Request) (frame.Page, error) {
 		v.References, err = chooseReferences(r, vault, v.Secret)
 	}
 	return frame.Page{
-		Title: "Grant references", Data: v, Commands: []string{grantCommand(cmp.Or(v.Pipeline, "VAULT/NAME"), v.Secret)},
+		Title: "Grant references", Data: v,
+		Commands: []string{grantCommand(cmp.Or(v.Pipeline, "VAULT/NAME"), v.Secret)},
 	}, err
 }
 
@@ -281,7 +282,8 @@ func loadRemoveVariable(r *frame.Request) (frame.Page, error) {
 		lost = "any of the variables from " + v.Reference
 	}
 	return frame.Page{
-		Title: "Remove variable", Subtitle: id, Commands: []string{frame.Command("hizo pipeline env unset", id, keyOf(v))},
+		Title: "Remove variable", Subtitle: id,
+		Commands: []string{frame.Command("hizo pipeline env unset", id, keyOf(v))},
 		Data: confirmation{
 			Action: "/pipeline/remove", Fields: url.Values{"pipeline": {id}, "variable": {keyOf(v)}},
 			Button: "Remove variable",

@@ -3,6 +3,7 @@ package pipelines
 
 import (
 	"embed"
+	"maps"
 	"net/url"
 	"slices"
 	"strings"
@@ -27,7 +28,8 @@ func Register(h *frame.Handler) {
 
 	const confirm = "pipelines-confirm"
 	h.Dialog("new-pipeline", frame.Dialog{Template: "pipeline-new", Load: loadNewPipeline, Icon: "pipe", Class: "medium"})
-	h.Dialog("grant-reference", frame.Dialog{Template: "pipeline-grant", Load: loadGrant, Icon: "key", Class: "medium"})
+	h.Dialog("grant-reference",
+		frame.Dialog{Template: "pipeline-grant", Load: loadGrant, Icon: "key", Class: "medium"})
 	h.Dialog("encrypted-variable", frame.Dialog{Template: "pipeline-declare", Load: loadDeclare, Icon: "shield"})
 	h.Dialog("access-request", frame.Dialog{Template: "pipeline-request", Load: loadAccessRequest, Icon: "shield"})
 	h.Dialog("allow-runner", frame.Dialog{Template: "pipeline-allow", Load: loadAllow, Icon: "user"})
@@ -35,7 +37,8 @@ func Register(h *frame.Handler) {
 	h.Dialog("remove-variable", frame.Dialog{Template: confirm, Load: loadRemoveVariable})
 	h.Dialog("delete-pipeline", frame.Dialog{Template: confirm, Load: loadDeletePipeline})
 	h.Dialog("new-workload", frame.Dialog{Template: "workload-new", Load: loadNewWorkload, Icon: "box", Class: "medium"})
-	h.Dialog("new-binding", frame.Dialog{Template: "workload-bind", Load: loadNewBinding, Icon: "box", Class: "medium"})
+	h.Dialog("new-binding",
+		frame.Dialog{Template: "workload-bind", Load: loadNewBinding, Icon: "box", Class: "medium"})
 	h.Dialog("delete-binding", frame.Dialog{Template: confirm, Load: loadDeleteBinding})
 	h.Dialog("enable-workload", frame.Dialog{Template: confirm, Load: loadEnable})
 
@@ -138,19 +141,19 @@ type confirmation struct {
 
 // incomplete is the data of the template "pipelines-incomplete".
 type incomplete struct {
-	Err error
-	URL string
+	Problem, URL string
 }
 
 // created finishes an action that has created the object at `address`, and has then made further
 // changes, which returned err. If submitting the form again cannot help, the user is told what
 // exists and what failed.
-func created(object, address string, err error) (frame.Outcome, error) {
+func created(r *frame.Request, object, address string, err error) (frame.Outcome, error) {
 	if err == nil || frame.IsTransient(err) || frame.ReasonOf(err) == hizov1.ReasonPasskeyNeeded {
 		return frame.Outcome{Go: address}, err
 	}
+	problem := name.ElideCredentials(frame.ErrorMessage(err), slices.Concat(slices.Collect(maps.Values(r.Form))...))
 	return frame.Outcome{
-		Message: "Created the " + object + ".", Block: "pipelines-incomplete", Data: incomplete{err, address},
+		Message: "Created the " + object + ".", Block: "pipelines-incomplete", Data: incomplete{problem, address},
 	}, nil
 }
 

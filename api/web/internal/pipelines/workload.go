@@ -151,7 +151,7 @@ func createWorkload(r *frame.Request) (_ frame.Outcome, err error) {
 	if b != nil {
 		err = putBinding(r, 1, b)
 	}
-	return created("workload "+id, frame.URL("/workload", "name", id), err)
+	return created(r, "workload "+id, frame.URL("/workload", "name", id), err)
 }
 
 func loadEnable(r *frame.Request) (frame.Page, error) {

@@ -93,6 +93,7 @@ func loadWorkloads(r *frame.Request) (frame.Page, error) {
 	v.Creates = v.creates(policy.SecurityEngineer)
 	v.Rows, v.List = frame.Paginate(r, all, workloadTable)
 	return frame.Page{Title: "Workloads", Data: v, Commands: []string{
-		commandInVault("hizo workload list", r.CurrentVault()), commandInVault("hizo auth binding list", r.CurrentVault()),
+		commandInVault("hizo workload list", r.CurrentVault()),
+		commandInVault("hizo auth binding list", r.CurrentVault()),
 	}}, err
 }
