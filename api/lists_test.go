@@ -126,7 +126,7 @@ var shortLists = map[string]string{
 	"cut by mostUrgent or abridge, or 10": "WhoCanResponse.paths AccessPath.variables AccessPath.references AccessPath.depends_on " +
 		"WhoCanResponse.Secret.paths " +
 		"CheckPipelineResponse.variables CheckPipelineResponse.consumers CheckPipelineResponse.warnings CheckPipelineResponse.runs CheckPipelineResponse.denials",
-	"the runners of one pipeline":            "CheckPipelineResponse.runners",
+	"the runners of one pipeline":            "CheckPipelineResponse.runners ListPipelinesResponse.Item.runners",
 	"a stream sends 256 at a time":           "WatchResponse.events",
 	"one hash for each level of the tree":    "ProveResponse.path",
 	"one for each of at most 32 key holders": "InitResponse.key_holder_shares KeyHolderSharesResponse.shares",

@@ -277,6 +277,7 @@ func TestPipelineAndWorkloadScreens(t *testing.T) {
 	c := Shared(t)
 	populatePipelines(t, c)
 	p := c.As(t, "SecurityEngineer")
+	commands := map[string]bool{}
 	const pipeline, workload = "/pipeline?name=nlp/fine-tune", "/workload?name=nlp/trainer"
 	const long = "nlp/multilingual-summarization-evaluation-nightly-eu-west-1-spot-gpu"
 	for name, address := range map[string]string{
@@ -288,6 +289,9 @@ func TestPipelineAndWorkloadScreens(t *testing.T) {
 		"new-pipeline":       "/pipelines?vault=nlp&dialog=new-pipeline&d.secret=nlp/corpus-db",
 		"encrypted-variable": pipeline + "&dialog=encrypted-variable&d.pipeline=nlp/fine-tune",
 		"allow-runner":       pipeline + "&dialog=allow-runner&d.pipeline=nlp/fine-tune",
+		"grant-reference":    pipeline + "&dialog=grant-reference&d.secret=nlp/corpus-db",
+		"remove-variable":    pipeline + "&dialog=remove-variable&d.pipeline=nlp/fine-tune&d.variable=PGUSER",
+		"new-binding":        workload + "&dialog=new-binding&d.workload=nlp/trainer&d.platform=oidc",
 		"workloads":          "/workloads?vault=nlp",
 		"workload":           workload,
 		"workload-activity":  workload + "&tab=activity",
@@ -296,6 +300,7 @@ func TestPipelineAndWorkloadScreens(t *testing.T) {
 	} {
 		p.Go(address)
 		p.Axe()
+		checkCommands(p, commands)
 		p.Screenshot(name)
 		checkWidths(p)
 		p.SetViewport(1280, "light")
