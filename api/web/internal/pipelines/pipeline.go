@@ -165,7 +165,7 @@ func loadNewPipeline(r *frame.Request) (_ frame.Page, err error) {
 			v.Workloads, err = freeWorkloads(r, v.Vault)
 		}
 	}
-	id := cmp.Or(v.Vault, "VAULT") + "/NAME"
+	id := cmp.Or(v.Vault, "my-vault") + "/my-pipeline"
 	return frame.Page{Title: "New pipeline", Data: v, Commands: []string{
 		frame.Command("hizo pipeline create", id), grantCommand(id, secret),
 		frame.Command("hizo pipeline allow", id, r.Me.GetPrincipal()),

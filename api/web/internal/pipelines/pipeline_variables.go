@@ -186,7 +186,7 @@ func loadGrant(r *frame.Request) (frame.Page, error) {
 	}
 	return frame.Page{
 		Title: "Grant references", Data: v,
-		Commands: []string{grantCommand(cmp.Or(v.Pipeline, "VAULT/NAME"), v.Secret)},
+		Commands: []string{grantCommand(cmp.Or(v.Pipeline, "my-vault/my-pipeline"), v.Secret)},
 	}, err
 }
 

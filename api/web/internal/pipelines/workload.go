@@ -130,7 +130,7 @@ func loadNewWorkload(r *frame.Request) (_ frame.Page, err error) {
 	if v.Binding, err = chooseBinding(r, true); err != nil {
 		return frame.Page{}, err
 	}
-	id := cmp.Or(v.Vault, "VAULT") + "/NAME"
+	id := cmp.Or(v.Vault, "my-vault") + "/my-workload"
 	commands := append([]string{frame.Command("hizo workload create", id)}, v.Binding.commands(id)...)
 	return frame.Page{Title: "New workload", Data: v, Commands: commands}, nil
 }
