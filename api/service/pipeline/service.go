@@ -352,7 +352,7 @@ func (s *Service) ListPipelines(
 		items, next := request.FillPage(s.limits.NewPage(limit), list, func(p fsm.Pipeline) *hizov1.ListPipelinesResponse_Item {
 			return &hizov1.ListPipelinesResponse_Item{
 				Vault: p.Vault, Name: p.Name, Identities: uint32(len(p.Identities)),
-				Variables: uint32(len(p.Variables)), CreatedUnix: p.Created / 1000,
+				Variables: uint32(len(p.Variables)), CreatedUnix: p.Created / 1000, Runners: grant.Runners(a.Store, &p),
 			}
 		})
 		return &hizov1.ListPipelinesResponse{Items: items, More: next != ""}, nil
