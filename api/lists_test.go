@@ -114,7 +114,7 @@ var shortLists = map[string]string{
 
 	"the overview has fixed bounds": `GetOverviewResponse.items GetOverviewResponse.checked GetOverviewResponse.unavailable
 		GetOverviewResponse.hidden StatusResponse.problems
-		FindResponse.items FindResponse.closed_vaults`,
+		FindResponse.items FindResponse.closed_vaults FindSecretsResponse.items FindSecretsResponse.counts`,
 	"16 sinks and 17 changes, with 16 KiB of options each":             "GetSinksResponse.sinks GetSinksResponse.changes Sink.options",
 	"a user has at most 8 passkeys":                                    "Passkeys.passkeys",
 	"there are five roles":                                             "LoginResponse.roles WhoAmIResponse.roles Identity.roles RoleResponse.roles",

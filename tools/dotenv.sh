@@ -18,6 +18,6 @@ if ! cmp -s tools/dotenv.sh "$out/installed"; then
 fi
 export PATH=$out/bin:$out/node_modules/.bin:$PATH PYTHONPATH=$out
 
-$go test -vet=off -count=1 -v ./cmd/hizo/internal/dotenv -run '^TestRealPrograms$' -files 5000 "$@"
+$go test -vet=off -count=1 -v ./api/dotenv -run '^TestRealPrograms$' -files 5000 "$@"
 $go test -vet=off -count=1 -v ./cmd/hizo/internal/configfile -run '^TestPythonReadsValuesBack$' -all-parsers
-$go test -vet=off -count=1 -v ./cmd/hizo/internal/secretfile -run '^TestRealTools$' -tools "$@"
+$go test -vet=off -count=1 -v ./api/secretfile -run '^TestRealTools$' -tools "$@"

@@ -151,6 +151,188 @@ func (x *GetOverviewResponse) GetTimeUnix() int64 {
 	return 0
 }
 
+type FindSecretsRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Vault string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"` // empty means all vaults
+	Text  string                 `protobuf:"bytes,2,opt,name=text,proto3" json:"text,omitempty"`   // words that must all occur in VAULT/PATH, ignoring case; at most 200 bytes
+	// Which secrets match. A secret is expiring from 30 days before a field's expiry date.
+	// Empty or one of: failing, expiring, no-rotation, unused.
+	Filter string `protobuf:"bytes,3,opt,name=filter,proto3" json:"filter,omitempty"`
+	// The order. Every order but ascending names reads all secrets.
+	// Empty or one of: name, age, rotation, expires, used.
+	Sort       string `protobuf:"bytes,4,opt,name=sort,proto3" json:"sort,omitempty"`
+	Descending bool   `protobuf:"varint,5,opt,name=descending,proto3" json:"descending,omitempty"`
+	Offset     uint32 `protobuf:"varint,6,opt,name=offset,proto3" json:"offset,omitempty"` // number of matches to skip; an offset beyond the end selects the last page
+	Limit      uint32 `protobuf:"varint,7,opt,name=limit,proto3" json:"limit,omitempty"`   // maximum number of results; 0 means 100, which is also the upper limit
+	// When the page is complete, reading continues for the counts until this many secrets are read.
+	CountLimit    uint32 `protobuf:"varint,8,opt,name=count_limit,json=countLimit,proto3" json:"count_limit,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FindSecretsRequest) Reset() {
+	*x = FindSecretsRequest{}
+	mi := &file_hizov1_overview_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FindSecretsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FindSecretsRequest) ProtoMessage() {}
+
+func (x *FindSecretsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_hizov1_overview_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FindSecretsRequest.ProtoReflect.Descriptor instead.
+func (*FindSecretsRequest) Descriptor() ([]byte, []int) {
+	return file_hizov1_overview_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *FindSecretsRequest) GetVault() string {
+	if x != nil {
+		return x.Vault
+	}
+	return ""
+}
+
+func (x *FindSecretsRequest) GetText() string {
+	if x != nil {
+		return x.Text
+	}
+	return ""
+}
+
+func (x *FindSecretsRequest) GetFilter() string {
+	if x != nil {
+		return x.Filter
+	}
+	return ""
+}
+
+func (x *FindSecretsRequest) GetSort() string {
+	if x != nil {
+		return x.Sort
+	}
+	return ""
+}
+
+func (x *FindSecretsRequest) GetDescending() bool {
+	if x != nil {
+		return x.Descending
+	}
+	return false
+}
+
+func (x *FindSecretsRequest) GetOffset() uint32 {
+	if x != nil {
+		return x.Offset
+	}
+	return 0
+}
+
+func (x *FindSecretsRequest) GetLimit() uint32 {
+	if x != nil {
+		return x.Limit
+	}
+	return 0
+}
+
+func (x *FindSecretsRequest) GetCountLimit() uint32 {
+	if x != nil {
+		return x.CountLimit
+	}
+	return 0
+}
+
+type FindSecretsResponse struct {
+	state  protoimpl.MessageState      `protogen:"open.v1"`
+	Items  []*FindSecretsResponse_Item `protobuf:"bytes,1,rep,name=items,proto3" json:"items,omitempty"`
+	Offset uint32                      `protobuf:"varint,2,opt,name=offset,proto3" json:"offset,omitempty"` // number of matches before the first item
+	// How many secrets with the text match each filter. The key "all" stands for the empty filter.
+	Counts        map[string]uint32 `protobuf:"bytes,3,rep,name=counts,proto3" json:"counts,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
+	Partial       bool              `protobuf:"varint,4,opt,name=partial,proto3" json:"partial,omitempty"`   // not all secrets were read, so the counts are lower bounds
+	Listable      bool              `protobuf:"varint,5,opt,name=listable,proto3" json:"listable,omitempty"` // the caller may list secrets in the vault, or without one, in any vault
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FindSecretsResponse) Reset() {
+	*x = FindSecretsResponse{}
+	mi := &file_hizov1_overview_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FindSecretsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FindSecretsResponse) ProtoMessage() {}
+
+func (x *FindSecretsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_hizov1_overview_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FindSecretsResponse.ProtoReflect.Descriptor instead.
+func (*FindSecretsResponse) Descriptor() ([]byte, []int) {
+	return file_hizov1_overview_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *FindSecretsResponse) GetItems() []*FindSecretsResponse_Item {
+	if x != nil {
+		return x.Items
+	}
+	return nil
+}
+
+func (x *FindSecretsResponse) GetOffset() uint32 {
+	if x != nil {
+		return x.Offset
+	}
+	return 0
+}
+
+func (x *FindSecretsResponse) GetCounts() map[string]uint32 {
+	if x != nil {
+		return x.Counts
+	}
+	return nil
+}
+
+func (x *FindSecretsResponse) GetPartial() bool {
+	if x != nil {
+		return x.Partial
+	}
+	return false
+}
+
+func (x *FindSecretsResponse) GetListable() bool {
+	if x != nil {
+		return x.Listable
+	}
+	return false
+}
+
 type FindRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Words that must all occur in a name, ignoring case. The limit is 200 bytes. The text is stored
@@ -164,7 +346,7 @@ type FindRequest struct {
 
 func (x *FindRequest) Reset() {
 	*x = FindRequest{}
-	mi := &file_hizov1_overview_proto_msgTypes[2]
+	mi := &file_hizov1_overview_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -176,7 +358,7 @@ func (x *FindRequest) String() string {
 func (*FindRequest) ProtoMessage() {}
 
 func (x *FindRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_overview_proto_msgTypes[2]
+	mi := &file_hizov1_overview_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -189,7 +371,7 @@ func (x *FindRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindRequest.ProtoReflect.Descriptor instead.
 func (*FindRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_overview_proto_rawDescGZIP(), []int{2}
+	return file_hizov1_overview_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *FindRequest) GetText() string {
@@ -225,7 +407,7 @@ type FindResponse struct {
 
 func (x *FindResponse) Reset() {
 	*x = FindResponse{}
-	mi := &file_hizov1_overview_proto_msgTypes[3]
+	mi := &file_hizov1_overview_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -237,7 +419,7 @@ func (x *FindResponse) String() string {
 func (*FindResponse) ProtoMessage() {}
 
 func (x *FindResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_overview_proto_msgTypes[3]
+	mi := &file_hizov1_overview_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -250,7 +432,7 @@ func (x *FindResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindResponse.ProtoReflect.Descriptor instead.
 func (*FindResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_overview_proto_rawDescGZIP(), []int{3}
+	return file_hizov1_overview_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *FindResponse) GetItems() []*FindResponse_Item {
@@ -302,7 +484,7 @@ type GetOverviewResponse_Item struct {
 
 func (x *GetOverviewResponse_Item) Reset() {
 	*x = GetOverviewResponse_Item{}
-	mi := &file_hizov1_overview_proto_msgTypes[4]
+	mi := &file_hizov1_overview_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -314,7 +496,7 @@ func (x *GetOverviewResponse_Item) String() string {
 func (*GetOverviewResponse_Item) ProtoMessage() {}
 
 func (x *GetOverviewResponse_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_overview_proto_msgTypes[4]
+	mi := &file_hizov1_overview_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -372,6 +554,254 @@ func (x *GetOverviewResponse_Item) GetCommand() string {
 	return ""
 }
 
+type FindSecretsResponse_Rotation struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Target        string                 `protobuf:"bytes,1,opt,name=target,proto3" json:"target,omitempty"` // empty if the secret has no rotation
+	EverySeconds  int64                  `protobuf:"varint,2,opt,name=every_seconds,json=everySeconds,proto3" json:"every_seconds,omitempty"`
+	Cron          string                 `protobuf:"bytes,3,opt,name=cron,proto3" json:"cron,omitempty"`
+	NextUnix      int64                  `protobuf:"varint,4,opt,name=next_unix,json=nextUnix,proto3" json:"next_unix,omitempty"`
+	Paused        bool                   `protobuf:"varint,5,opt,name=paused,proto3" json:"paused,omitempty"`
+	Running       bool                   `protobuf:"varint,6,opt,name=running,proto3" json:"running,omitempty"`
+	Failing       bool                   `protobuf:"varint,7,opt,name=failing,proto3" json:"failing,omitempty"` // the last attempt has failed, or the next one is overdue
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FindSecretsResponse_Rotation) Reset() {
+	*x = FindSecretsResponse_Rotation{}
+	mi := &file_hizov1_overview_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FindSecretsResponse_Rotation) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FindSecretsResponse_Rotation) ProtoMessage() {}
+
+func (x *FindSecretsResponse_Rotation) ProtoReflect() protoreflect.Message {
+	mi := &file_hizov1_overview_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FindSecretsResponse_Rotation.ProtoReflect.Descriptor instead.
+func (*FindSecretsResponse_Rotation) Descriptor() ([]byte, []int) {
+	return file_hizov1_overview_proto_rawDescGZIP(), []int{3, 0}
+}
+
+func (x *FindSecretsResponse_Rotation) GetTarget() string {
+	if x != nil {
+		return x.Target
+	}
+	return ""
+}
+
+func (x *FindSecretsResponse_Rotation) GetEverySeconds() int64 {
+	if x != nil {
+		return x.EverySeconds
+	}
+	return 0
+}
+
+func (x *FindSecretsResponse_Rotation) GetCron() string {
+	if x != nil {
+		return x.Cron
+	}
+	return ""
+}
+
+func (x *FindSecretsResponse_Rotation) GetNextUnix() int64 {
+	if x != nil {
+		return x.NextUnix
+	}
+	return 0
+}
+
+func (x *FindSecretsResponse_Rotation) GetPaused() bool {
+	if x != nil {
+		return x.Paused
+	}
+	return false
+}
+
+func (x *FindSecretsResponse_Rotation) GetRunning() bool {
+	if x != nil {
+		return x.Running
+	}
+	return false
+}
+
+func (x *FindSecretsResponse_Rotation) GetFailing() bool {
+	if x != nil {
+		return x.Failing
+	}
+	return false
+}
+
+type FindSecretsResponse_Item struct {
+	state         protoimpl.MessageState        `protogen:"open.v1"`
+	Vault         string                        `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
+	Path          string                        `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
+	Description   string                        `protobuf:"bytes,3,opt,name=description,proto3" json:"description,omitempty"`
+	Current       uint32                        `protobuf:"varint,4,opt,name=current,proto3" json:"current,omitempty"`                                  // number of the current version
+	UpdatedUnix   int64                         `protobuf:"varint,5,opt,name=updated_unix,json=updatedUnix,proto3" json:"updated_unix,omitempty"`       // when the current version was stored
+	Deleted       bool                          `protobuf:"varint,6,opt,name=deleted,proto3" json:"deleted,omitempty"`                                  // the current version is deleted or destroyed
+	Old           bool                          `protobuf:"varint,7,opt,name=old,proto3" json:"old,omitempty"`                                          // a field is older than the vault's maximum age
+	ExpiresUnix   int64                         `protobuf:"varint,8,opt,name=expires_unix,json=expiresUnix,proto3" json:"expires_unix,omitempty"`       // earliest expiry date of a field; 0 if none
+	Expiring      bool                          `protobuf:"varint,9,opt,name=expiring,proto3" json:"expiring,omitempty"`                                // that date is past, or within 30 days
+	LastUsedUnix  int64                         `protobuf:"varint,10,opt,name=last_used_unix,json=lastUsedUnix,proto3" json:"last_used_unix,omitempty"` // up to a day earlier than the true time; 0: never
+	Unused        bool                          `protobuf:"varint,11,opt,name=unused,proto3" json:"unused,omitempty"`                                   // the secret is at least 90 days old, and was not used in the last 90 days
+	Fields        uint32                        `protobuf:"varint,12,opt,name=fields,proto3" json:"fields,omitempty"`                                   // number of fields; 0 if the caller may not see the secret's versions
+	ExpiringField string                        `protobuf:"bytes,13,opt,name=expiring_field,json=expiringField,proto3" json:"expiring_field,omitempty"` // the field that expires first; empty if `fields` is 0
+	Rotation      *FindSecretsResponse_Rotation `protobuf:"bytes,14,opt,name=rotation,proto3" json:"rotation,omitempty"`                                // unset if the caller may not list the vault's rotations
+	Consumers     *uint32                       `protobuf:"varint,15,opt,name=consumers,proto3,oneof" json:"consumers,omitempty"`                       // live consumers; unset if the caller may not list them
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FindSecretsResponse_Item) Reset() {
+	*x = FindSecretsResponse_Item{}
+	mi := &file_hizov1_overview_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FindSecretsResponse_Item) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FindSecretsResponse_Item) ProtoMessage() {}
+
+func (x *FindSecretsResponse_Item) ProtoReflect() protoreflect.Message {
+	mi := &file_hizov1_overview_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FindSecretsResponse_Item.ProtoReflect.Descriptor instead.
+func (*FindSecretsResponse_Item) Descriptor() ([]byte, []int) {
+	return file_hizov1_overview_proto_rawDescGZIP(), []int{3, 1}
+}
+
+func (x *FindSecretsResponse_Item) GetVault() string {
+	if x != nil {
+		return x.Vault
+	}
+	return ""
+}
+
+func (x *FindSecretsResponse_Item) GetPath() string {
+	if x != nil {
+		return x.Path
+	}
+	return ""
+}
+
+func (x *FindSecretsResponse_Item) GetDescription() string {
+	if x != nil {
+		return x.Description
+	}
+	return ""
+}
+
+func (x *FindSecretsResponse_Item) GetCurrent() uint32 {
+	if x != nil {
+		return x.Current
+	}
+	return 0
+}
+
+func (x *FindSecretsResponse_Item) GetUpdatedUnix() int64 {
+	if x != nil {
+		return x.UpdatedUnix
+	}
+	return 0
+}
+
+func (x *FindSecretsResponse_Item) GetDeleted() bool {
+	if x != nil {
+		return x.Deleted
+	}
+	return false
+}
+
+func (x *FindSecretsResponse_Item) GetOld() bool {
+	if x != nil {
+		return x.Old
+	}
+	return false
+}
+
+func (x *FindSecretsResponse_Item) GetExpiresUnix() int64 {
+	if x != nil {
+		return x.ExpiresUnix
+	}
+	return 0
+}
+
+func (x *FindSecretsResponse_Item) GetExpiring() bool {
+	if x != nil {
+		return x.Expiring
+	}
+	return false
+}
+
+func (x *FindSecretsResponse_Item) GetLastUsedUnix() int64 {
+	if x != nil {
+		return x.LastUsedUnix
+	}
+	return 0
+}
+
+func (x *FindSecretsResponse_Item) GetUnused() bool {
+	if x != nil {
+		return x.Unused
+	}
+	return false
+}
+
+func (x *FindSecretsResponse_Item) GetFields() uint32 {
+	if x != nil {
+		return x.Fields
+	}
+	return 0
+}
+
+func (x *FindSecretsResponse_Item) GetExpiringField() string {
+	if x != nil {
+		return x.ExpiringField
+	}
+	return ""
+}
+
+func (x *FindSecretsResponse_Item) GetRotation() *FindSecretsResponse_Rotation {
+	if x != nil {
+		return x.Rotation
+	}
+	return nil
+}
+
+func (x *FindSecretsResponse_Item) GetConsumers() uint32 {
+	if x != nil && x.Consumers != nil {
+		return *x.Consumers
+	}
+	return 0
+}
+
 type FindResponse_Item struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Kind          string                 `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"` // One of: identity, pipeline, secret.
@@ -382,7 +812,7 @@ type FindResponse_Item struct {
 
 func (x *FindResponse_Item) Reset() {
 	*x = FindResponse_Item{}
-	mi := &file_hizov1_overview_proto_msgTypes[5]
+	mi := &file_hizov1_overview_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -394,7 +824,7 @@ func (x *FindResponse_Item) String() string {
 func (*FindResponse_Item) ProtoMessage() {}
 
 func (x *FindResponse_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_overview_proto_msgTypes[5]
+	mi := &file_hizov1_overview_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -407,7 +837,7 @@ func (x *FindResponse_Item) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindResponse_Item.ProtoReflect.Descriptor instead.
 func (*FindResponse_Item) Descriptor() ([]byte, []int) {
-	return file_hizov1_overview_proto_rawDescGZIP(), []int{3, 0}
+	return file_hizov1_overview_proto_rawDescGZIP(), []int{5, 0}
 }
 
 func (x *FindResponse_Item) GetKind() string {
@@ -444,7 +874,55 @@ const file_hizov1_overview_proto_rawDesc = "" +
 	"\n" +
 	"since_unix\x18\x04 \x01(\x03R\tsinceUnix\x12\x18\n" +
 	"\afailing\x18\x05 \x01(\bR\afailing\x12\x18\n" +
-	"\acommand\x18\x06 \x01(\tR\acommand\"K\n" +
+	"\acommand\x18\x06 \x01(\tR\acommand\"\xd9\x01\n" +
+	"\x12FindSecretsRequest\x12\x14\n" +
+	"\x05vault\x18\x01 \x01(\tR\x05vault\x12\x12\n" +
+	"\x04text\x18\x02 \x01(\tR\x04text\x12\x16\n" +
+	"\x06filter\x18\x03 \x01(\tR\x06filter\x12\x12\n" +
+	"\x04sort\x18\x04 \x01(\tR\x04sort\x12\x1e\n" +
+	"\n" +
+	"descending\x18\x05 \x01(\bR\n" +
+	"descending\x12\x16\n" +
+	"\x06offset\x18\x06 \x01(\rR\x06offset\x12\x14\n" +
+	"\x05limit\x18\a \x01(\rR\x05limit\x12\x1f\n" +
+	"\vcount_limit\x18\b \x01(\rR\n" +
+	"countLimit\"\xce\a\n" +
+	"\x13FindSecretsResponse\x127\n" +
+	"\x05items\x18\x01 \x03(\v2!.hizo.v1.FindSecretsResponse.ItemR\x05items\x12\x16\n" +
+	"\x06offset\x18\x02 \x01(\rR\x06offset\x12@\n" +
+	"\x06counts\x18\x03 \x03(\v2(.hizo.v1.FindSecretsResponse.CountsEntryR\x06counts\x12\x18\n" +
+	"\apartial\x18\x04 \x01(\bR\apartial\x12\x1a\n" +
+	"\blistable\x18\x05 \x01(\bR\blistable\x1a\xc4\x01\n" +
+	"\bRotation\x12\x16\n" +
+	"\x06target\x18\x01 \x01(\tR\x06target\x12#\n" +
+	"\revery_seconds\x18\x02 \x01(\x03R\feverySeconds\x12\x12\n" +
+	"\x04cron\x18\x03 \x01(\tR\x04cron\x12\x1b\n" +
+	"\tnext_unix\x18\x04 \x01(\x03R\bnextUnix\x12\x16\n" +
+	"\x06paused\x18\x05 \x01(\bR\x06paused\x12\x18\n" +
+	"\arunning\x18\x06 \x01(\bR\arunning\x12\x18\n" +
+	"\afailing\x18\a \x01(\bR\afailing\x1a\xeb\x03\n" +
+	"\x04Item\x12\x14\n" +
+	"\x05vault\x18\x01 \x01(\tR\x05vault\x12\x12\n" +
+	"\x04path\x18\x02 \x01(\tR\x04path\x12 \n" +
+	"\vdescription\x18\x03 \x01(\tR\vdescription\x12\x18\n" +
+	"\acurrent\x18\x04 \x01(\rR\acurrent\x12!\n" +
+	"\fupdated_unix\x18\x05 \x01(\x03R\vupdatedUnix\x12\x18\n" +
+	"\adeleted\x18\x06 \x01(\bR\adeleted\x12\x10\n" +
+	"\x03old\x18\a \x01(\bR\x03old\x12!\n" +
+	"\fexpires_unix\x18\b \x01(\x03R\vexpiresUnix\x12\x1a\n" +
+	"\bexpiring\x18\t \x01(\bR\bexpiring\x12$\n" +
+	"\x0elast_used_unix\x18\n" +
+	" \x01(\x03R\flastUsedUnix\x12\x16\n" +
+	"\x06unused\x18\v \x01(\bR\x06unused\x12\x16\n" +
+	"\x06fields\x18\f \x01(\rR\x06fields\x12%\n" +
+	"\x0eexpiring_field\x18\r \x01(\tR\rexpiringField\x12A\n" +
+	"\brotation\x18\x0e \x01(\v2%.hizo.v1.FindSecretsResponse.RotationR\brotation\x12!\n" +
+	"\tconsumers\x18\x0f \x01(\rH\x00R\tconsumers\x88\x01\x01B\f\n" +
+	"\n" +
+	"_consumers\x1a9\n" +
+	"\vCountsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\rR\x05value:\x028\x01\"K\n" +
 	"\vFindRequest\x12\x12\n" +
 	"\x04text\x18\x01 \x01(\tR\x04text\x12\x12\n" +
 	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x14\n" +
@@ -455,10 +933,11 @@ const file_hizov1_overview_proto_rawDesc = "" +
 	"\rclosed_vaults\x18\x03 \x03(\tR\fclosedVaults\x1a.\n" +
 	"\x04Item\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x12\n" +
-	"\x04name\x18\x02 \x01(\tR\x04name2\x9a\x01\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name2\xe9\x01\n" +
 	"\x0fOverviewService\x12M\n" +
 	"\vGetOverview\x12\x1b.hizo.v1.GetOverviewRequest\x1a\x1c.hizo.v1.GetOverviewResponse\"\x03\x90\x02\x01\x128\n" +
-	"\x04Find\x12\x14.hizo.v1.FindRequest\x1a\x15.hizo.v1.FindResponse\"\x03\x90\x02\x01B(Z&github.com/hizo/hizo/api/hizov1;hizov1b\x06proto3"
+	"\x04Find\x12\x14.hizo.v1.FindRequest\x1a\x15.hizo.v1.FindResponse\"\x03\x90\x02\x01\x12M\n" +
+	"\vFindSecrets\x12\x1b.hizo.v1.FindSecretsRequest\x1a\x1c.hizo.v1.FindSecretsResponse\"\x03\x90\x02\x01B(Z&github.com/hizo/hizo/api/hizov1;hizov1b\x06proto3"
 
 var (
 	file_hizov1_overview_proto_rawDescOnce sync.Once
@@ -472,27 +951,37 @@ func file_hizov1_overview_proto_rawDescGZIP() []byte {
 	return file_hizov1_overview_proto_rawDescData
 }
 
-var file_hizov1_overview_proto_msgTypes = make([]protoimpl.MessageInfo, 6)
+var file_hizov1_overview_proto_msgTypes = make([]protoimpl.MessageInfo, 11)
 var file_hizov1_overview_proto_goTypes = []any{
-	(*GetOverviewRequest)(nil),       // 0: hizo.v1.GetOverviewRequest
-	(*GetOverviewResponse)(nil),      // 1: hizo.v1.GetOverviewResponse
-	(*FindRequest)(nil),              // 2: hizo.v1.FindRequest
-	(*FindResponse)(nil),             // 3: hizo.v1.FindResponse
-	(*GetOverviewResponse_Item)(nil), // 4: hizo.v1.GetOverviewResponse.Item
-	(*FindResponse_Item)(nil),        // 5: hizo.v1.FindResponse.Item
+	(*GetOverviewRequest)(nil),           // 0: hizo.v1.GetOverviewRequest
+	(*GetOverviewResponse)(nil),          // 1: hizo.v1.GetOverviewResponse
+	(*FindSecretsRequest)(nil),           // 2: hizo.v1.FindSecretsRequest
+	(*FindSecretsResponse)(nil),          // 3: hizo.v1.FindSecretsResponse
+	(*FindRequest)(nil),                  // 4: hizo.v1.FindRequest
+	(*FindResponse)(nil),                 // 5: hizo.v1.FindResponse
+	(*GetOverviewResponse_Item)(nil),     // 6: hizo.v1.GetOverviewResponse.Item
+	(*FindSecretsResponse_Rotation)(nil), // 7: hizo.v1.FindSecretsResponse.Rotation
+	(*FindSecretsResponse_Item)(nil),     // 8: hizo.v1.FindSecretsResponse.Item
+	nil,                                  // 9: hizo.v1.FindSecretsResponse.CountsEntry
+	(*FindResponse_Item)(nil),            // 10: hizo.v1.FindResponse.Item
 }
 var file_hizov1_overview_proto_depIdxs = []int32{
-	4, // 0: hizo.v1.GetOverviewResponse.items:type_name -> hizo.v1.GetOverviewResponse.Item
-	5, // 1: hizo.v1.FindResponse.items:type_name -> hizo.v1.FindResponse.Item
-	0, // 2: hizo.v1.OverviewService.GetOverview:input_type -> hizo.v1.GetOverviewRequest
-	2, // 3: hizo.v1.OverviewService.Find:input_type -> hizo.v1.FindRequest
-	1, // 4: hizo.v1.OverviewService.GetOverview:output_type -> hizo.v1.GetOverviewResponse
-	3, // 5: hizo.v1.OverviewService.Find:output_type -> hizo.v1.FindResponse
-	4, // [4:6] is the sub-list for method output_type
-	2, // [2:4] is the sub-list for method input_type
-	2, // [2:2] is the sub-list for extension type_name
-	2, // [2:2] is the sub-list for extension extendee
-	0, // [0:2] is the sub-list for field type_name
+	6,  // 0: hizo.v1.GetOverviewResponse.items:type_name -> hizo.v1.GetOverviewResponse.Item
+	8,  // 1: hizo.v1.FindSecretsResponse.items:type_name -> hizo.v1.FindSecretsResponse.Item
+	9,  // 2: hizo.v1.FindSecretsResponse.counts:type_name -> hizo.v1.FindSecretsResponse.CountsEntry
+	10, // 3: hizo.v1.FindResponse.items:type_name -> hizo.v1.FindResponse.Item
+	7,  // 4: hizo.v1.FindSecretsResponse.Item.rotation:type_name -> hizo.v1.FindSecretsResponse.Rotation
+	0,  // 5: hizo.v1.OverviewService.GetOverview:input_type -> hizo.v1.GetOverviewRequest
+	4,  // 6: hizo.v1.OverviewService.Find:input_type -> hizo.v1.FindRequest
+	2,  // 7: hizo.v1.OverviewService.FindSecrets:input_type -> hizo.v1.FindSecretsRequest
+	1,  // 8: hizo.v1.OverviewService.GetOverview:output_type -> hizo.v1.GetOverviewResponse
+	5,  // 9: hizo.v1.OverviewService.Find:output_type -> hizo.v1.FindResponse
+	3,  // 10: hizo.v1.OverviewService.FindSecrets:output_type -> hizo.v1.FindSecretsResponse
+	8,  // [8:11] is the sub-list for method output_type
+	5,  // [5:8] is the sub-list for method input_type
+	5,  // [5:5] is the sub-list for extension type_name
+	5,  // [5:5] is the sub-list for extension extendee
+	0,  // [0:5] is the sub-list for field type_name
 }
 
 func init() { file_hizov1_overview_proto_init() }
@@ -500,13 +989,14 @@ func file_hizov1_overview_proto_init() {
 	if File_hizov1_overview_proto != nil {
 		return
 	}
+	file_hizov1_overview_proto_msgTypes[8].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_hizov1_overview_proto_rawDesc), len(file_hizov1_overview_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   6,
+			NumMessages:   11,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -25,6 +25,7 @@ const _ = grpc.SupportPackageIsVersion9
 const (
 	OverviewService_GetOverview_FullMethodName = "/hizo.v1.OverviewService/GetOverview"
 	OverviewService_Find_FullMethodName        = "/hizo.v1.OverviewService/Find"
+	OverviewService_FindSecrets_FullMethodName = "/hizo.v1.OverviewService/FindSecrets"
 )
 
 // OverviewServiceClient is the client API for OverviewService service.
@@ -35,6 +36,8 @@ type OverviewServiceClient interface {
 	GetOverview(ctx context.Context, in *GetOverviewRequest, opts ...grpc.CallOption) (*GetOverviewResponse, error)
 	// Find searches the names of identities, pipelines and secrets.
 	Find(ctx context.Context, in *FindRequest, opts ...grpc.CallOption) (*FindResponse, error)
+	// FindSecrets filters and sorts secrets, and describes them with their rotations and consumers.
+	FindSecrets(ctx context.Context, in *FindSecretsRequest, opts ...grpc.CallOption) (*FindSecretsResponse, error)
 }
 
 type overviewServiceClient struct {
@@ -65,6 +68,16 @@ func (c *overviewServiceClient) Find(ctx context.Context, in *FindRequest, opts 
 	return out, nil
 }
 
+func (c *overviewServiceClient) FindSecrets(ctx context.Context, in *FindSecretsRequest, opts ...grpc.CallOption) (*FindSecretsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(FindSecretsResponse)
+	err := c.cc.Invoke(ctx, OverviewService_FindSecrets_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // OverviewServiceServer is the server API for OverviewService service.
 // All implementations must embed UnimplementedOverviewServiceServer
 // for forward compatibility.
@@ -73,6 +86,8 @@ type OverviewServiceServer interface {
 	GetOverview(context.Context, *GetOverviewRequest) (*GetOverviewResponse, error)
 	// Find searches the names of identities, pipelines and secrets.
 	Find(context.Context, *FindRequest) (*FindResponse, error)
+	// FindSecrets filters and sorts secrets, and describes them with their rotations and consumers.
+	FindSecrets(context.Context, *FindSecretsRequest) (*FindSecretsResponse, error)
 	mustEmbedUnimplementedOverviewServiceServer()
 }
 
@@ -88,6 +103,9 @@ func (UnimplementedOverviewServiceServer) GetOverview(context.Context, *GetOverv
 }
 func (UnimplementedOverviewServiceServer) Find(context.Context, *FindRequest) (*FindResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Find not implemented")
+}
+func (UnimplementedOverviewServiceServer) FindSecrets(context.Context, *FindSecretsRequest) (*FindSecretsResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method FindSecrets not implemented")
 }
 func (UnimplementedOverviewServiceServer) mustEmbedUnimplementedOverviewServiceServer() {}
 func (UnimplementedOverviewServiceServer) testEmbeddedByValue()                         {}
@@ -146,6 +164,24 @@ func _OverviewService_Find_Handler(srv interface{}, ctx context.Context, dec fun
 	return interceptor(ctx, in, info, handler)
 }
 
+func _OverviewService_FindSecrets_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(FindSecretsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(OverviewServiceServer).FindSecrets(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: OverviewService_FindSecrets_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(OverviewServiceServer).FindSecrets(ctx, req.(*FindSecretsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // OverviewService_ServiceDesc is the grpc.ServiceDesc for OverviewService service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -160,6 +196,10 @@ var OverviewService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Find",
 			Handler:    _OverviewService_Find_Handler,
+		},
+		{
+			MethodName: "FindSecrets",
+			Handler:    _OverviewService_FindSecrets_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},

@@ -6,6 +6,7 @@ var repeatable = map[string]bool{
 	BackupService_ListBackups_FullMethodName:         true,
 	OverviewService_GetOverview_FullMethodName:       true,
 	OverviewService_Find_FullMethodName:              true,
+	OverviewService_FindSecrets_FullMethodName:       true,
 	AuthService_Login_FullMethodName:                 true,
 	AuthService_LoginCertificate_FullMethodName:      true,
 	AuthService_LoginSPIFFE_FullMethodName:           true,

@@ -210,6 +210,7 @@ func TestPath15_ListsWithoutAVault(t *testing.T) {
 		b.must(lead, "VaultService/AddShare", `resource:"$v" with:"team-c"`)
 		for _, method := range []string{
 			"OverviewService/Find", "OverviewService/GetOverview", "VaultService/ListVaults", "VaultService/ListShares",
+			"OverviewService/FindSecrets",
 			"IdentityService/ListWorkloads", "IdentityService/ListRoles", "IssuerService/ListBindings",
 			"PipelineService/ListPipelines", "RotationService/List", "LeaseService/List", "SecretService/ListInjectable",
 		} {

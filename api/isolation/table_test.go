@@ -204,6 +204,8 @@ var vaultRows = []row{
 	{method: "AuditService/What", request: `principal:"workload/$v/job"`, auditor: true},
 	{method: "OverviewService/Find", auditor: true},
 	{method: "OverviewService/Find", request: `text:"$v" after:"pipeline:$v/p"`, auditor: true},
+	{method: "OverviewService/FindSecrets", auditor: true},
+	{method: "OverviewService/FindSecrets", request: `vault:"$v" sort:"rotation"`, auditor: true},
 
 	{method: "PipelineService/DeletePipeline", request: `vault:"$v" name:"tmp"`},
 	{method: "IdentityService/RevokeRole", request: `role:"SecurityEngineer" name:"guest" vault:"$v"`},

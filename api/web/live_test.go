@@ -51,7 +51,7 @@ func (s *site) check(err error) {
 	}
 }
 
-func startSite(t *testing.T, clock *clustertest.Clock, configure ...func(*api.Config)) *site {
+func startSite(t testing.TB, clock *clustertest.Clock, configure ...func(*api.Config)) *site {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)

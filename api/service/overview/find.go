@@ -45,8 +45,7 @@ func (s *Service) Find(ctx context.Context, req *hizov1.FindRequest) (*hizov1.Fi
 				}
 			}
 			for name := range list.names(after) {
-				lower := strings.ToLower(list.prefix + name)
-				if slices.ContainsFunc(words, func(w string) bool { return !strings.Contains(lower, w) }) {
+				if !hasWords(list.prefix+name, words) {
 					continue
 				}
 				if len(out.Items) == findPage {
@@ -59,6 +58,12 @@ func (s *Service) Find(ctx context.Context, req *hizov1.FindRequest) (*hizov1.Fi
 		out.Next = ""
 		return out
 	})
+}
+
+// hasWords reports whether a name contains all the lowercase words, ignoring case.
+func hasWords(name string, words []string) bool {
+	lower := strings.ToLower(name)
+	return !slices.ContainsFunc(words, func(w string) bool { return !strings.Contains(lower, w) })
 }
 
 // nameList is a sorted list of the names that share an object kind and a prefix.

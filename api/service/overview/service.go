@@ -1,5 +1,6 @@
 // Package overview implements OverviewService, which reports what needs attention (overview.go
-// and checks.go), and searches the names of all objects that the caller may list (find.go).
+// and checks.go), and searches the names of all objects that the caller may list (find.go and
+// find_secrets.go).
 package overview
 
 import (

@@ -1,6 +1,6 @@
 """Reads environment files as `hizo run --env-file` does.
 
-The rules, and the reasons for them, are in cmd/hizo/internal/dotenv. A differential test compares both readers with
+The rules, and the reasons for them, are in api/dotenv. A differential test compares both readers with
 python-dotenv, Docker Compose and bash. Errors and warnings name lines and variables, but never quote a value.
 """
 
@@ -62,7 +62,7 @@ _SHADOW = (
 )
 
 # What other tools write in place of values, and the command that prints the real ones. The full lists are in
-# cmd/hizo/internal/secretfile/foreign.go.
+# api/secretfile/foreign.go.
 _FOREIGN_FILES = {
     rb"\A\s*\$ANSIBLE_VAULT;": "ansible-vault view FILE",
     rb"\A\x00GITCRYPT\x00": "git-crypt unlock && cat FILE",

@@ -13,7 +13,7 @@ import hizo
 from harness import BIN, PACKAGE, run
 from hizo.testing import Fake
 
-INTERNAL = PACKAGE.parents[1] / "cmd/hizo/internal"
+API = PACKAGE.parent
 AWKWARD = "p@ss w'o\"r\\d:/?#%\tä"
 FILE = r"""
 # a comment
@@ -124,7 +124,7 @@ def test_a_mistake_sets_nothing_and_shows_no_value(tmp_path, monkeypatch, line, 
 
 def test_files_mean_what_they_mean_elsewhere(tmp_path, monkeypatch):
     """The verdicts are those of python-dotenv 1.2.4, Docker Compose 5.5.1 and bash 5.2 (make e2e SUITE=dotenv)."""
-    for line in (INTERNAL / "dotenv/testdata/verdicts.jsonl").read_bytes().splitlines():
+    for line in (API / "dotenv/testdata/verdicts.jsonl").read_bytes().splitlines():
         verdict = json.loads(line)
         (tmp_path / ".env").write_bytes(verdict["file"].encode())
         monkeypatch.setattr(os, "environ", {"OUTER": "outer", "BLANK": "", "B": "inherited"})
@@ -141,7 +141,7 @@ def test_files_mean_what_they_mean_elsewhere(tmp_path, monkeypatch):
 @pytest.mark.parametrize("file", ["sops.env", "dotenvx.env", "age.bin", "gpg.bin", "gpg.asc", "git-crypt.env", "ansible.yaml"])
 def test_encrypted_files_of_other_tools_are_rejected(file):
     with pytest.raises(hizo.Invalid, match="hizo secret import"):
-        hizo.load_env(INTERNAL / "secretfile/testdata/encrypted" / file)
+        hizo.load_env(API / "secretfile/testdata/encrypted" / file)
 
 
 @pytest.mark.parametrize(

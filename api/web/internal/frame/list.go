@@ -21,8 +21,9 @@ type List struct {
 	Filter      string // key of the selected filter; "" for all rows
 	Sort        string // key of the column that the rows are sorted by
 	Descending  bool
-	Offset      int // index of the page's first row among the matching rows
-	Total       int // number of matching rows
+	Offset      int  // index of the page's first row among the matching rows
+	Total       int  // number of matching rows
+	Partial     bool // Total is a lower bound
 	Filters     []Link
 }
 
@@ -39,10 +40,13 @@ func NewList(r *Request, placeholder, defaultSort string) *List {
 }
 
 // AddFilter adds a filter, and the number of rows that it matches, to the toolbar.
+// A partial list shows no counts.
 func (l *List) AddFilter(key, label string, count int) {
-	l.Filters = append(l.Filters, Link{
-		Text: label, URL: l.viewer.With("filter", key, "page", ""), Count: strconv.Itoa(count), Current: key == l.Filter,
-	})
+	link := Link{Text: label, URL: l.viewer.With("filter", key, "page", ""), Current: key == l.Filter}
+	if !l.Partial {
+		link.Count = strconv.Itoa(count)
+	}
+	l.Filters = append(l.Filters, link)
 }
 
 // Narrowed reports whether a search text, a filter or a later page hides rows.

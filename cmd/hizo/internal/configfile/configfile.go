@@ -20,8 +20,8 @@ import (
 
 	"github.com/hizo/hizo/api/encryptedvar"
 	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/api/varfile"
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
-	"github.com/hizo/hizo/cmd/hizo/internal/varfile"
 )
 
 // Format is the syntax of a file, as a certain parser reads it.

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/hizo/hizo/api/name"
-	"github.com/hizo/hizo/cmd/hizo/internal/secretfile"
+	"github.com/hizo/hizo/api/secretfile"
 )
 
 // Secret is the current version of a secret.

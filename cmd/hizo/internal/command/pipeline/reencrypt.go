@@ -10,8 +10,8 @@ import (
 	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/encryptedvar"
 	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/varfile"
 	"github.com/hizo/hizo/cmd/hizo/internal/cli"
-	"github.com/hizo/hizo/cmd/hizo/internal/varfile"
 )
 
 type reencryptCmd struct {

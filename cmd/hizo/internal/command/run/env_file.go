@@ -4,11 +4,11 @@ import (
 	"fmt"
 	"strings"
 
+	"github.com/hizo/hizo/api/dotenv"
 	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/api/secretfile"
 	"github.com/hizo/hizo/cmd/hizo/internal/child"
 	"github.com/hizo/hizo/cmd/hizo/internal/cli"
-	"github.com/hizo/hizo/cmd/hizo/internal/dotenv"
-	"github.com/hizo/hizo/cmd/hizo/internal/secretfile"
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
 )
 

@@ -10,10 +10,10 @@ import (
 	"time"
 
 	"github.com/hizo/hizo/api/client"
+	"github.com/hizo/hizo/api/dotenv"
 	"github.com/hizo/hizo/api/inject"
 	"github.com/hizo/hizo/api/name"
 	"github.com/hizo/hizo/cmd/hizo/internal/cli"
-	"github.com/hizo/hizo/cmd/hizo/internal/dotenv"
 	"github.com/hizo/hizo/cmd/hizo/internal/ramdir"
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
 )

@@ -8,9 +8,9 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/hizo/hizo/api/dotenv"
 	"github.com/hizo/hizo/cmd/hizo/internal/child"
 	"github.com/hizo/hizo/cmd/hizo/internal/cli"
-	"github.com/hizo/hizo/cmd/hizo/internal/dotenv"
 	"github.com/hizo/hizo/cmd/hizo/internal/launch"
 	"github.com/hizo/hizo/cmd/hizo/internal/ramdir"
 	"github.com/hizo/hizo/cmd/hizo/internal/runsocket"

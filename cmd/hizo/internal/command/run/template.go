@@ -14,13 +14,13 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/hizo/hizo/api/dotenv"
 	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/api/varfile"
 	"github.com/hizo/hizo/cmd/hizo/internal/cli"
 	"github.com/hizo/hizo/cmd/hizo/internal/configfile"
-	"github.com/hizo/hizo/cmd/hizo/internal/dotenv"
 	"github.com/hizo/hizo/cmd/hizo/internal/ramdir"
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
-	"github.com/hizo/hizo/cmd/hizo/internal/varfile"
 )
 
 // templateVariable holds the path of the copy of the first template that has no variable of its own.

@@ -7,9 +7,9 @@ import (
 	"strings"
 	"sync"
 
+	"github.com/hizo/hizo/api/dotenv"
 	"github.com/hizo/hizo/api/name/spelling"
 	"github.com/hizo/hizo/cmd/hizo/internal/cli"
-	"github.com/hizo/hizo/cmd/hizo/internal/dotenv"
 	"github.com/hizo/hizo/cmd/hizo/internal/leaks"
 	"github.com/hizo/hizo/cmd/hizo/internal/mask"
 	"github.com/hizo/hizo/cmd/hizo/internal/runsocket"

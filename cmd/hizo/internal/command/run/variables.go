@@ -8,8 +8,8 @@ import (
 
 	"github.com/alecthomas/kong"
 
+	"github.com/hizo/hizo/api/dotenv"
 	"github.com/hizo/hizo/api/name"
-	"github.com/hizo/hizo/cmd/hizo/internal/dotenv"
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
 )
 

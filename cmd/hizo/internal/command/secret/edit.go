@@ -13,9 +13,9 @@ import (
 
 	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/secretfile"
 	"github.com/hizo/hizo/cmd/hizo/internal/cli"
 	"github.com/hizo/hizo/cmd/hizo/internal/ramdir"
-	"github.com/hizo/hizo/cmd/hizo/internal/secretfile"
 )
 
 type editCmd struct {

@@ -1,7 +1,6 @@
 package secret
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"maps"
@@ -13,11 +12,12 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/hizo/hizo/api/client"
+	"github.com/hizo/hizo/api/dotenv"
 	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/importplan"
 	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/api/secretfile"
 	"github.com/hizo/hizo/cmd/hizo/internal/cli"
-	"github.com/hizo/hizo/cmd/hizo/internal/dotenv"
-	"github.com/hizo/hizo/cmd/hizo/internal/secretfile"
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
 )
 
@@ -267,21 +267,15 @@ func (p *importPlan) planStore(secret cli.SecretName, content secretfile.Secret,
 		req.Cas = &version
 	}
 	var rows [][]string
-	for _, field := range slices.Compact(slices.Sorted(slices.Values(append(content.Names(), have...)))) {
-		value, given := content.Fields[field]
-		action, note := "add", ""
-		switch {
-		case !given && replace:
-			action, req.Unset = "drop", append(req.Unset, field)
-		case !given:
-			action = "keep"
-		case slices.Contains(have, field):
-			action = "set"
+	for _, field := range importplan.Fields(content.Names(), have, replace) {
+		if field.Action == importplan.Drop {
+			req.Unset = append(req.Unset, field.Name)
 		}
-		if given && len(value) == 0 {
+		note := ""
+		if value, given := content.Fields[field.Name]; given && len(value) == 0 {
 			note = "empty"
 		}
-		rows = append(rows, []string{action, secret.String() + "#" + field, note})
+		rows = append(rows, []string{string(field.Action), secret.String() + "#" + field.Name, note})
 	}
 	if len(rows)-len(req.GetUnset()) > secretfile.MaxFields {
 		return nil, fmt.Errorf("%s would have more than %d fields: import into another secret, or pass --replace",
@@ -301,12 +295,8 @@ func (p *importPlan) planStore(secret cli.SecretName, content secretfile.Secret,
 	return have, nil
 }
 
-// planVariables adds a step that grants the imported fields to the pipeline as variables. It never
-// changes an existing variable, except to replace the reference to a URL by its text in `composed`.
-//
-// The `before` argument lists the fields that the secret had before the import. If the pipeline is
-// in use or already has variables, it may lack some of those fields on purpose. Such a field is
-// granted only if the imported file contains it and the user passed --pipeline.
+// planVariables adds a step that grants the imported fields to the pipeline as variables. See
+// importplan.Grant for the arguments.
 func (p *importPlan) planVariables(
 	pipeline cli.PipelineName, named bool, secret cli.SecretName, content secretfile.Secret,
 	composed map[string]string, before []string,
@@ -327,55 +317,25 @@ func (p *importPlan) planVariables(
 	if err != nil {
 		return err
 	}
-	prefix := name.Scheme + secret.String() + "#"
-	req := &hizov1.SetVariablesRequest{Vault: pipeline.Vault, Name: pipeline.Name}
+	plan := importplan.Grant{
+		Secret: secret.Resource, Fields: content.Names(), Before: before, Composed: composed,
+		Pipeline: pipeline.PipelineName, Current: have, Named: named,
+	}.Plan()
+	for _, skipped := range plan.Skipped {
+		p.s.Note("warning: %s", skipped.Warning)
+	}
+	for _, field := range plan.Withheld {
+		p.s.Note("warning: %s still has no variable %s: pass --pipeline %[1]s to grant all names of the file",
+			pipeline, field)
+	}
+	req := &hizov1.SetVariablesRequest{Vault: pipeline.Vault, Name: pipeline.Name, Set: plan.Set}
 	var rows [][]string
-	declared, all := map[string]string{}, false
-	wide := "" // the pipeline's wildcard reference (all fields of a secret), if any
-	for _, v := range have.GetVariables() {
-		declared[v.GetName()], all = cli.VariableText(v), all || v.GetReference() == prefix+"*"
-		if name.IsAllFields(v.GetReference()) {
-			wide = v.GetReference()
+	for _, v := range plan.Set {
+		note := "to runs of " + pipeline.String()
+		if v.GetName() == name.AllFields {
+			note = "runs of " + pipeline.String() + " get all fields, also those added later"
 		}
-	}
-	if len(declared) == 0 && len(content.Fields) > 0 &&
-		(len(before) == 0 || len(have.GetIdentities())+len(have.GetUsers()) == 0) {
-		v, err := cli.ParsePipelineVariable(prefix + "*")
-		if err != nil {
-			return err
-		}
-		req.Set, all = append(req.Set, v), true
-		rows = append(rows, []string{
-			"grant", prefix + "*", "runs of " + pipeline.String() + " get all fields, also those added later",
-		})
-	}
-	for _, field := range variableNames(content, composed) {
-		_, invalid := name.Variable(field)
-		text := cmp.Or(composed[field], prefix+field)
-		grant := func() {
-			req.Set = append(req.Set, &hizov1.PipelineVariable{Name: field, Reference: text})
-			rows = append(rows, []string{"grant", text, "to runs of " + pipeline.String()})
-		}
-		switch old := declared[field]; {
-		case old == text:
-		case composed[field] != "" && (old == prefix+field || old == "" && all):
-			grant()
-		case old != "":
-			p.s.Note("warning: the variable %s of %s stays %s", field, pipeline, old)
-		case invalid != nil:
-			p.s.Note("warning: runs do not get %s, which is not a valid variable name: `hizo pipeline env set %s NAME=%s` gives it one", field, pipeline, prefix+field)
-		// Do not grant reserved names such as PATH. Wildcard references skip these names too.
-		case name.ReservedVariable(strings.ToUpper(field)):
-			p.s.Note("warning: runs do not get %s, which controls which code runs: `hizo pipeline env set %s %s=%s --allow-reserved` allows it", field, pipeline, field, prefix+field)
-		case all:
-		case wide != "":
-			p.s.Note("warning: %s is not granted, because it could replace a value of %s: `hizo pipeline env set %s %[1]s=%[4]s` grants it", field, wide, pipeline, text)
-		case !named && slices.Contains(before, field):
-			p.s.Note("warning: %s still has no variable %s: pass --pipeline %[1]s to grant all names of the file",
-				pipeline, field)
-		default:
-			grant()
-		}
+		rows = append(rows, []string{"grant", v.GetReference(), note})
 	}
 	if len(rows) > 0 {
 		p.steps = append(p.steps, importStep{rows, func() error {

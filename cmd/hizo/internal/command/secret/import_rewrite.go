@@ -13,12 +13,12 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/hizo/hizo/api/dotenv"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/api/secretfile"
 	"github.com/hizo/hizo/cmd/hizo/internal/cli"
-	"github.com/hizo/hizo/cmd/hizo/internal/dotenv"
 	"github.com/hizo/hizo/cmd/hizo/internal/git"
-	"github.com/hizo/hizo/cmd/hizo/internal/secretfile"
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
 )
 

@@ -1,16 +1,15 @@
 package secret
 
 import (
-	"maps"
 	"net/url"
 	"regexp"
 	"slices"
 	"strings"
 
 	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/api/secretfile"
 	"github.com/hizo/hizo/cmd/hizo/internal/cli"
 	"github.com/hizo/hizo/cmd/hizo/internal/mask"
-	"github.com/hizo/hizo/cmd/hizo/internal/secretfile"
 )
 
 // urlWithPassword matches the scheme, user, password and remainder of a URL. Unlike url.Parse, it
@@ -91,9 +90,4 @@ func (c *importCmd) planURLs(p *importPlan, secret cli.SecretName, content secre
 		delete(content.Fields, field)
 	}
 	return composed, nil
-}
-
-// variableNames returns the sorted names of the fields of content and of the split URLs.
-func variableNames(content secretfile.Secret, composed map[string]string) []string {
-	return slices.Sorted(slices.Values(slices.AppendSeq(content.Names(), maps.Keys(composed))))
 }

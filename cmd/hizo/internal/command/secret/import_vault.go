@@ -13,8 +13,8 @@ import (
 	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/api/secretfile"
 	"github.com/hizo/hizo/cmd/hizo/internal/cli"
-	"github.com/hizo/hizo/cmd/hizo/internal/secretfile"
 	"github.com/hizo/hizo/cmd/hizo/internal/vaultsource"
 )
 

@@ -11,7 +11,7 @@ import (
 	"github.com/goccy/go-yaml/parser"
 	"github.com/goccy/go-yaml/token"
 
-	"github.com/hizo/hizo/cmd/hizo/internal/dotenv"
+	"github.com/hizo/hizo/api/dotenv"
 )
 
 func (f *finder) dotenv() error {

@@ -11,7 +11,7 @@ import (
 	"github.com/goccy/go-yaml/ast"
 	"github.com/goccy/go-yaml/token"
 
-	"github.com/hizo/hizo/cmd/hizo/internal/varfile"
+	"github.com/hizo/hizo/api/varfile"
 )
 
 // yamlToJSON converts YAML to JSON and preserves the spelling of scalars. The library's conversion

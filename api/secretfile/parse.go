@@ -14,8 +14,8 @@ import (
 	"strings"
 	"unicode/utf8"
 
+	"github.com/hizo/hizo/api/dotenv"
 	"github.com/hizo/hizo/api/name"
-	"github.com/hizo/hizo/cmd/hizo/internal/dotenv"
 )
 
 // File is the parsed content of a secrets file.

@@ -22,7 +22,7 @@ import (
 	"slices"
 	"unicode/utf8"
 
-	"github.com/hizo/hizo/cmd/hizo/internal/dotenv"
+	"github.com/hizo/hizo/api/dotenv"
 )
 
 // Secret is the content of one secret version.

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/hizo/hizo/cmd/hizo/internal/dotenv"
+	"github.com/hizo/hizo/api/dotenv"
 )
 
 func TestParse(t *testing.T) {

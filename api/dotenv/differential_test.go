@@ -16,8 +16,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/hizo/hizo/cmd/hizo/internal/dotenv"
-	"github.com/hizo/hizo/cmd/hizo/internal/secretfile"
+	"github.com/hizo/hizo/api/dotenv"
+	"github.com/hizo/hizo/api/secretfile"
 )
 
 var (
@@ -275,7 +275,7 @@ def hizo(path):
 def real(path):
     return {name: value for name, value in dotenv.dotenv_values(path).items() if value is not None}
 json.dump([{"Dotenv": real(f"{i}.env"), "Hizo": hizo(f"{i}.env")} for i in range(int(sys.argv[1]))], sys.stdout)`
-	source, _ := filepath.Abs("../../../../api/python/src")
+	source, _ := filepath.Abs("../python/src")
 	cmd := command(dir, "python3", "-B", "-c", script, strconv.Itoa(n))
 	cmd.Env = append(cmd.Env, "PYTHONPATH="+source+":"+os.Getenv("PYTHONPATH"), "PATH="+os.Getenv("PATH"))
 	text, err := cmd.Output()

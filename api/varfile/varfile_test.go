@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/hizo/hizo/api/encryptedvar"
-	"github.com/hizo/hizo/cmd/hizo/internal/varfile"
+	"github.com/hizo/hizo/api/varfile"
 	"github.com/hizo/hizo/crypto/hybrid"
 	"github.com/hizo/hizo/crypto/secret"
 )

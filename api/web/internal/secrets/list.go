@@ -1,0 +1,144 @@
+package secrets
+
+import (
+	"cmp"
+	"strings"
+	"time"
+
+	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/api/policy"
+	"github.com/hizo/hizo/api/web/internal/frame"
+)
+
+// The numbers of secrets up to which the filters show counts. A page load counts few, so that it is
+// fast. The first live update follows at once, and counts more.
+const (
+	countOnLoad   = 100
+	countOnUpdate = 5000
+)
+
+type listView struct {
+	frame.Viewer
+	List     *frame.List
+	Rows     []row
+	Vault    string
+	Total    uint32 // secrets that match the search text
+	Listable bool
+	Writes   bool // the user can create secrets
+	// Reviews is true if the user can see rotations and consumers.
+	Reviews bool
+}
+
+type row struct {
+	*hizov1.FindSecretsResponse_Item
+	Name     string
+	Engineer bool // the user is a SecurityEngineer of the vault
+	Edits    bool
+}
+
+func loadList(r *frame.Request) (frame.Page, error) {
+	vault, list := r.CurrentVault(), frame.NewList(r, "Filter by name", "name")
+	req := &hizov1.FindSecretsRequest{
+		Vault: vault, Text: list.Query, Filter: list.Filter, Sort: list.Sort, Descending: list.Descending,
+		Offset: uint32(list.Offset), Limit: frame.PageSize, CountLimit: countOnUpdate,
+	}
+	if strings.Contains(r.Header.Get("Accept"), "text/html") {
+		req.CountLimit = countOnLoad
+	}
+	found, err := hizov1.NewOverviewServiceClient(r.Conn).FindSecrets(r.Ctx, req)
+	if err != nil {
+		return frame.Page{}, err
+	}
+	counts := found.GetCounts()
+	view := listView{
+		Viewer: r.Viewer, List: list, Vault: vault, Total: counts["all"], Listable: found.GetListable(),
+		Writes:  r.HasRoleAnywhere(writers...),
+		Reviews: r.HasRoleAnywhere(policy.SecurityEngineer, policy.Auditor),
+	}
+	if vault != "" {
+		view.Writes, view.Reviews = view.Listable && writesIn(r, vault), r.Sees(vault)
+	}
+	list.Offset, list.Total, list.Partial = int(found.GetOffset()), int(counts[cmp.Or(list.Filter, "all")]), found.GetPartial()
+	list.AddFilter("", "All", int(view.Total))
+	for _, f := range []struct {
+		key, label string
+		shown      bool
+	}{
+		{"failing", "Failing", view.Reviews}, {"expiring", "Expiring", true},
+		{"no-rotation", "No rotation", view.Reviews}, {"unused", "Unused", true},
+	} {
+		if f.shown {
+			list.AddFilter(f.key, f.label, int(counts[f.key]))
+		}
+	}
+	for _, item := range found.GetItems() {
+		view.Rows = append(view.Rows, newRow(r, item))
+	}
+	commands := []string{"hizo search --kind secret"}
+	if vault != "" {
+		commands[0] = frame.Command("hizo secret list", vault)
+	}
+	return frame.Page{Title: "Secrets", Commands: commands, Data: view}, nil
+}
+
+// writesIn reports whether the user can store secrets in at least a part of a vault.
+func writesIn(r *frame.Request, vault string) bool {
+	for _, b := range r.Me.GetVaultRoles() {
+		if b.GetVault() == vault && b.GetRole() == policy.Writer {
+			return true
+		}
+	}
+	return r.HasRoleIn(vault, writers...)
+}
+
+func newRow(r *frame.Request, item *hizov1.FindSecretsResponse_Item) row {
+	secret := name.Resource{Vault: item.GetVault(), Path: item.GetPath()}
+	engineer := r.HasRoleIn(secret.Vault, policy.SecurityEngineer)
+	return row{
+		FindSecretsResponse_Item: item, Name: secret.String(), Engineer: engineer,
+		Edits: engineer || r.IsWriterOf(secret),
+	}
+}
+
+// Expired reports whether the earliest expiry date, which the secret must have, is past.
+func (r row) Expired() bool { return r.GetExpiresUnix() <= time.Now().Unix() }
+
+// UsedLately reports whether the secret was used in the last 24 hours.
+func (r row) UsedLately() bool { return time.Since(time.Unix(r.GetLastUsedUnix(), 0)) < 24*time.Hour }
+
+// Icon returns the symbol for the kind of system that the secret belongs to.
+func (r row) Icon() string {
+	switch r.GetRotation().GetTarget() {
+	case "postgresql", "mariadb", "mysql", "redis", "rabbitmq":
+		return "db"
+	case "s3":
+		return "save"
+	}
+	return "key"
+}
+
+// Schedule says how often the secret rotates.
+func (r row) Schedule() string {
+	const minute, hour, day = 60, 3600, 86400
+	switch every := r.GetRotation().GetEverySeconds(); {
+	case r.GetRotation().GetCron() != "":
+		return "Scheduled"
+	case every == 0:
+		return "On demand"
+	case every == hour:
+		return "Hourly"
+	case every == day:
+		return "Daily"
+	case every == 7*day:
+		return "Weekly"
+	case every%day == 0:
+		return "Every " + frame.Plural(every/day, "day")
+	case every%hour == 0:
+		return "Every " + frame.Plural(every/hour, "hour")
+	case every%minute == 0:
+		return "Every " + frame.Plural(every/minute, "minute")
+	default:
+		return "Every " + frame.Plural(every, "second")
+	}
+}
