@@ -134,8 +134,8 @@ func TestImport(t *testing.T) {
 	s.wantFields("a", "app", map[string]string{"API_TOKN": "canary-2", "DIR": "d"})
 
 	ok(s.Engineer.Secrets().Delete(t.Context(), &hizov1.ChangeVersionsRequest{Vault: "a", Path: "app"}))
-	if got := s.logIn("will").enroll().submit("/secrets/import", form("B=c")+"&version=2"); got.Problem != "" {
-		t.Fatalf("a Writer imports into a deleted secret: %+v", got)
+	if got := lena.submit("/secrets/import", form("B=c")+"&version=2"); got.Problem != "" {
+		t.Fatalf("an import into a deleted secret: %+v", got)
 	}
 	s.wantFields("a", "app", map[string]string{"B": "c"})
 }
