@@ -95,7 +95,8 @@ func (g Grant) Plan() (v Variables) {
 	if len(declared) == 0 && len(g.Fields) > 0 && (len(g.Before) == 0 || unused) {
 		v.Set, all = append(v.Set, &hizov1.PipelineVariable{Name: name.AllFields, Reference: prefix + "*"}), true
 	}
-	for _, field := range slices.Sorted(slices.Values(slices.AppendSeq(slices.Clone(g.Fields), maps.Keys(g.Composed)))) {
+	fields := slices.AppendSeq(slices.Clone(g.Fields), maps.Keys(g.Composed))
+	for _, field := range slices.Sorted(slices.Values(fields)) {
 		_, invalid := name.Variable(field)
 		text := cmp.Or(g.Composed[field], prefix+field)
 		skip := func(format string, args ...any) {

@@ -40,7 +40,8 @@ var secretsPages = []pageCase{
 
 // secretsFields holds the rules for the fields of this area in TestPastedValuesAreNotStored.
 var secretsFields = pasteRules{
-	valid: map[string]string{"/secrets/create expires": "2030-01-01", "/secrets/import file": "A=b"},
+	stored: []string{"/secrets/create description"},
+	valid:  map[string]string{"/secrets/create expires": "2030-01-01", "/secrets/import file": "A=b"},
 }
 
 func (s *site) wantFields(vault, path string, want map[string]string) {
@@ -69,7 +70,8 @@ func TestCreateSecret(t *testing.T) {
 		"path=new&field=f&value=v&expires=canary":                    "expires#0",
 		"path=new&field=f&value=v&owner=" + strings.Repeat("x", 129): "owner",
 	} {
-		if got := will.submit("/secrets/create", "vault=a&"+form); got.Field != field || strings.Contains(got.Problem, "ary") {
+		got := will.submit("/secrets/create", "vault=a&"+form)
+		if got.Field != field || strings.Contains(got.Problem, "ary") {
 			t.Errorf("%s: got %+v, want an error at %s", form, got, field)
 		}
 	}

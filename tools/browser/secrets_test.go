@@ -26,7 +26,8 @@ func populateSecrets(t *testing.T, c *Cluster) {
 		},
 	} {
 		secret, fields := "vision/"+s.path, strings.Fields(s.fields)
-		c.HizoIn(t, strings.Join(fields, "="+sceneValue+"\n")+"="+sceneValue, "secret", "import", secret, "-", "--no-pipeline")
+		file := strings.Join(fields, "="+sceneValue+"\n") + "=" + sceneValue
+		c.HizoIn(t, file, "secret", "import", secret, "-", "--no-pipeline")
 		annotate := []string{"secret", "annotate", secret, "--description", s.description}
 		if s.expires != "" {
 			annotate = append(annotate, fields[0], "--expires", s.expires)
@@ -108,7 +109,6 @@ func TestNewSecret(t *testing.T) {
 	p.Type(second+"[name=value]", "first line\nsecond line\n")
 	p.Click("Create secret")
 	p.Wait("starts or ends with white space")
-	p.Allow("status of 404")
 	p.Click("Remove white space")
 	p.Until(`location.pathname == "/secret"`)
 	p.AtMostClicks(5)

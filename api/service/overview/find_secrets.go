@@ -37,7 +37,7 @@ var secretFilters = map[string]func(*listedSecret) bool{
 // secretOrders holds the sort key of each order. Secrets with equal keys are sorted by name.
 var secretOrders = map[string]func(*fsm.Store, *listedSecret) int64{
 	"name":     func(*fsm.Store, *listedSecret) int64 { return 0 },
-	"age":      func(s *fsm.Store, l *listedSecret) int64 { return -currentVersion(s, l).Created },
+	"age":      func(s *fsm.Store, l *listedSecret) int64 { return -storedAt(s, l) },
 	"rotation": func(_ *fsm.Store, l *listedSecret) int64 { return cmp.Or(l.rotation.GetNextUnix(), math.MaxInt64) },
 	"expires":  func(_ *fsm.Store, l *listedSecret) int64 { return cmp.Or(l.age.Fields.Expires, math.MaxInt64) },
 	"used":     func(_ *fsm.Store, l *listedSecret) int64 { return -l.age.Used },
@@ -45,7 +45,9 @@ var secretOrders = map[string]func(*fsm.Store, *listedSecret) int64{
 
 // FindSecrets returns one page of the secrets that the caller may list. In the default order it stops
 // reading early, so its cost does not grow with the number of secrets.
-func (s *Service) FindSecrets(ctx context.Context, req *hizov1.FindSecretsRequest) (*hizov1.FindSecretsResponse, error) {
+func (s *Service) FindSecrets(
+	ctx context.Context, req *hizov1.FindSecretsRequest,
+) (*hizov1.FindSecretsResponse, error) {
 	filter, order := cmp.Or(req.GetFilter(), "all"), cmp.Or(req.GetSort(), "name")
 	switch {
 	case secretFilters[filter] == nil:
@@ -153,26 +155,27 @@ func (s *callerView) describeRotation(vault, path string) *hizov1.FindSecretsRes
 	}
 }
 
-// currentVersion returns the zero value if the secret has no current version.
-func currentVersion(store *fsm.Store, l *listedSecret) fsm.Version {
-	head, _ := store.Secret(l.vault, l.path)
+// storedAt returns when the current version was stored, without reading its ciphertext.
+func storedAt(store *fsm.Store, l *listedSecret) int64 {
 	for _, v := range store.Versions(l.vault, l.path) {
-		if v.Number == head.Current {
-			return v
+		if v.Stage == fsm.StageCurrent {
+			return v.Created
 		}
 	}
-	return fsm.Version{}
+	return 0
 }
 
 func (s *callerView) describeSecrets(page []*listedSecret) (items []*hizov1.FindSecretsResponse_Item) {
 	seesConsumers := map[string]bool{}
 	for _, l := range page {
 		metadata, _ := s.Store.Metadata(l.vault, l.path)
-		version := currentVersion(s.Store, l)
+		head, _ := s.Store.Secret(l.vault, l.path)
+		version, _ := s.Store.VersionData(l.vault, l.path, head.Current)
+		due := s.Store.Due(l.vault, l.path, fsm.FieldDates{Changed: l.age.Fields.Changed}, s.Now)
 		item := &hizov1.FindSecretsResponse_Item{
-			Vault: l.vault, Path: l.path, Description: metadata.Description, Current: version.Number,
+			Vault: l.vault, Path: l.path, Description: metadata.Description, Current: head.Current,
 			UpdatedUnix: version.Created / 1000, Deleted: l.age.Fields.Changed == 0,
-			Old:         s.Store.Due(l.vault, l.path, fsm.FieldDates{Changed: l.age.Fields.Changed}, s.Now) == fsm.DueOld,
+			Old:         due == fsm.DueOld,
 			ExpiresUnix: l.age.Fields.Expires / 1000, Expiring: l.expiring, LastUsedUnix: l.age.Used / 1000,
 			Unused: l.unused, Rotation: l.rotation,
 		}
@@ -205,7 +208,8 @@ func (s *callerView) describeFields(item *hizov1.FindSecretsResponse_Item) {
 		return
 	}
 	dates := s.Store.FieldDates(draft.From, fields)
-	if i := slices.IndexFunc(fields, func(f string) bool { return dates[f].Expires/1000 == item.GetExpiresUnix() }); i >= 0 {
+	isFirst := func(field string) bool { return dates[field].Expires/1000 == item.GetExpiresUnix() }
+	if i := slices.IndexFunc(fields, isFirst); i >= 0 {
 		item.ExpiringField = fields[i]
 	}
 }

@@ -77,7 +77,8 @@ func (p *importPlan) parseFile(text string) (lines map[string]int, _ error) {
 		// The preview would show a part of a value as a name.
 		if line := v.Name + "=" + v.Value; v.End-v.Start == len(v.Value) && endOfBase64.MatchString(line) {
 			return nil, invalid(&dotenv.Error{
-				Line: v.Line, Reason: "this looks like the end of a value with several lines: put the whole value in quotes",
+				Line:   v.Line,
+				Reason: "this looks like the end of a value with several lines: put the whole value in quotes",
 			})
 		}
 		lines[v.Name] = v.Line
@@ -121,7 +122,7 @@ func planImport(r *frame.Request, secret name.Resource, version uint32) (*import
 
 func (p *importPlan) planPipeline(r *frame.Request) (err error) {
 	if !r.HasRoleIn(p.Secret.Vault, policy.SecurityEngineer) {
-		p.Warnings = append(p.Warnings, "no pipeline is changed: ask a SecurityEngineer of this vault to grant the fields")
+		p.Warnings = append(p.Warnings, "no pipeline is changed: ask a SecurityEngineer to grant the fields")
 		return nil
 	}
 	named := strings.TrimPrefix(r.Get("pipeline"), p.Secret.Vault+"/")
@@ -151,7 +152,7 @@ func (p *importPlan) warningsFor(f importplan.Field) (warnings []string) {
 	case text != strings.TrimSpace(text):
 		warnings = append(warnings, "the value starts or ends with white space, which is kept")
 	}
-	others := slices.DeleteFunc(slices.Clone(p.stored), func(field string) bool { return p.content.Fields[field] != nil })
+	others := slices.DeleteFunc(slices.Clone(p.stored), func(s string) bool { return p.content.Fields[s] != nil })
 	if similar := frame.SimilarField(f.Name, others); f.Action == importplan.Add && similar != "" {
 		warnings = append(warnings, "the secret already has `"+similar+"`: check the spelling")
 	}
@@ -161,7 +162,7 @@ func (p *importPlan) warningsFor(f importplan.Field) (warnings []string) {
 		}
 	}
 	if slices.Contains(p.Variables.Withheld, f.Name) {
-		warnings = append(warnings, "the pipeline may lack this field on purpose: enter the pipeline's name to grant it")
+		warnings = append(warnings, "the pipeline may lack it on purpose: name the pipeline to grant it")
 	}
 	return warnings
 }
@@ -197,7 +198,8 @@ func applyImport(r *frame.Request) (none frame.Outcome, _ error) {
 	}
 	pipelines := hizov1.NewPipelineServiceClient(r.Conn)
 	if err == nil && p.NewPipeline {
-		_, err = pipelines.CreatePipeline(r.Step(1), &hizov1.CreatePipelineRequest{Vault: secret.Vault, Name: p.Pipeline.Name})
+		_, err = pipelines.CreatePipeline(r.Step(1),
+			&hizov1.CreatePipelineRequest{Vault: secret.Vault, Name: p.Pipeline.Name})
 	}
 	if err == nil && len(p.Variables.Set) > 0 {
 		_, err = pipelines.SetVariables(r.Step(2),

@@ -3,10 +3,8 @@ package secrets
 import (
 	"cmp"
 	"strings"
-	"time"
 
 	"github.com/hizo/hizo/api/hizov1"
-	"github.com/hizo/hizo/api/name"
 	"github.com/hizo/hizo/api/policy"
 	"github.com/hizo/hizo/api/web/internal/frame"
 )
@@ -28,13 +26,6 @@ type listView struct {
 	Writes   bool // the user can create secrets
 	// Reviews is true if the user can see rotations and consumers.
 	Reviews bool
-}
-
-type row struct {
-	*hizov1.FindSecretsResponse_Item
-	Name     string
-	Engineer bool // the user is a SecurityEngineer of the vault
-	Edits    bool
 }
 
 func loadList(r *frame.Request) (frame.Page, error) {
@@ -59,7 +50,8 @@ func loadList(r *frame.Request) (frame.Page, error) {
 	if vault != "" {
 		view.Writes, view.Reviews = view.Listable && writesIn(r, vault), r.Sees(vault)
 	}
-	list.Offset, list.Total, list.Partial = int(found.GetOffset()), int(counts[cmp.Or(list.Filter, "all")]), found.GetPartial()
+	list.Offset, list.Partial = int(found.GetOffset()), found.GetPartial()
+	list.Total = int(counts[cmp.Or(list.Filter, "all")])
 	list.AddFilter("", "All", int(view.Total))
 	for _, f := range []struct {
 		key, label string
@@ -73,7 +65,7 @@ func loadList(r *frame.Request) (frame.Page, error) {
 		}
 	}
 	for _, item := range found.GetItems() {
-		view.Rows = append(view.Rows, newRow(r, item))
+		view.Rows = append(view.Rows, newRow(r, item, view.Reviews))
 	}
 	commands := []string{"hizo search --kind secret"}
 	if vault != "" {
@@ -90,55 +82,4 @@ func writesIn(r *frame.Request, vault string) bool {
 		}
 	}
 	return r.HasRoleIn(vault, writers...)
-}
-
-func newRow(r *frame.Request, item *hizov1.FindSecretsResponse_Item) row {
-	secret := name.Resource{Vault: item.GetVault(), Path: item.GetPath()}
-	engineer := r.HasRoleIn(secret.Vault, policy.SecurityEngineer)
-	return row{
-		FindSecretsResponse_Item: item, Name: secret.String(), Engineer: engineer,
-		Edits: engineer || r.IsWriterOf(secret),
-	}
-}
-
-// Expired reports whether the earliest expiry date, which the secret must have, is past.
-func (r row) Expired() bool { return r.GetExpiresUnix() <= time.Now().Unix() }
-
-// UsedLately reports whether the secret was used in the last 24 hours.
-func (r row) UsedLately() bool { return time.Since(time.Unix(r.GetLastUsedUnix(), 0)) < 24*time.Hour }
-
-// Icon returns the symbol for the kind of system that the secret belongs to.
-func (r row) Icon() string {
-	switch r.GetRotation().GetTarget() {
-	case "postgresql", "mariadb", "mysql", "redis", "rabbitmq":
-		return "db"
-	case "s3":
-		return "save"
-	}
-	return "key"
-}
-
-// Schedule says how often the secret rotates.
-func (r row) Schedule() string {
-	const minute, hour, day = 60, 3600, 86400
-	switch every := r.GetRotation().GetEverySeconds(); {
-	case r.GetRotation().GetCron() != "":
-		return "Scheduled"
-	case every == 0:
-		return "On demand"
-	case every == hour:
-		return "Hourly"
-	case every == day:
-		return "Daily"
-	case every == 7*day:
-		return "Weekly"
-	case every%day == 0:
-		return "Every " + frame.Plural(every/day, "day")
-	case every%hour == 0:
-		return "Every " + frame.Plural(every/hour, "hour")
-	case every%minute == 0:
-		return "Every " + frame.Plural(every/minute, "minute")
-	default:
-		return "Every " + frame.Plural(every, "second")
-	}
 }

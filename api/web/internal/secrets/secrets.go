@@ -4,6 +4,7 @@ package secrets
 import (
 	"cmp"
 	"embed"
+	"errors"
 	"slices"
 
 	"github.com/hizo/hizo/api/name"
@@ -62,5 +63,8 @@ func readDestination(r *frame.Request) (name.Resource, error) {
 		return name.Resource{}, frame.InvalidField("vault", "Choose a vault.")
 	}
 	secret, err := name.ParseResource(vault + "/" + r.Get("path"))
-	return secret, frame.OnField("path", err)
+	if e, ok := errors.AsType[*name.Error](err); ok {
+		return secret, frame.InvalidField("path", "The name "+e.Reason+".")
+	}
+	return secret, err
 }
