@@ -40,8 +40,7 @@ var secretsPages = []pageCase{
 
 // secretsFields holds the rules for the fields of this area in TestPastedValuesAreNotStored.
 var secretsFields = pasteRules{
-	stored: []string{"/secrets/create description"},
-	valid:  map[string]string{"/secrets/create expires": "2030-01-01", "/secrets/import file": "A=b"},
+	valid: map[string]string{"/secrets/create expires": "2030-01-01", "/secrets/import file": "A=b"},
 }
 
 func (s *site) wantFields(vault, path string, want map[string]string) {
