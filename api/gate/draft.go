@@ -85,6 +85,18 @@ func (a *Attempt) findReleased(body fsm.Body) error {
 	return nil
 }
 
+// FieldNames returns the sorted field names of a version, or nil if it cannot be decrypted. It checks
+// neither the caller's permission nor whether the version is deleted.
+func (a *Attempt) FieldNames(version fsm.VersionData) []string {
+	ref := version.Ref
+	value, err := envelope.OpenValue(a.Keys, a.binding(ref.Vault, ref.Path, ref.Version), envelope.Sealed(version.Data))
+	if err != nil {
+		return nil
+	}
+	defer envelope.WipeValue(value)
+	return envelope.FieldNames(value)
+}
+
 // IsFieldName reports whether the secret is known to have the named field, in the given version or
 // possibly in another version. Log a field name only if the result is true: unknown text could be a
 // secret value pasted by mistake.

@@ -64,7 +64,7 @@ func TestSecretsTable(t *testing.T) {
 	c.HizoIn(t, "x", "secret", "put", "vision/hugin", "token=-", "--expires", "1d")
 	p.Wait("1–2 of 2")
 
-	// A page load counts only 100 secrets. The live update counts the rest.
+	// A page load counts only 50 secrets. The live update counts the rest.
 	leader := c.Leader(t)
 	for i := range 120 {
 		must(t, c.Call(leader, "SecretService/Put",

@@ -179,7 +179,9 @@ func (s *callerView) describeSecrets(page []*listedSecret) (items []*hizov1.Find
 			ExpiresUnix: l.age.Fields.Expires / 1000, Expiring: l.expiring, LastUsedUnix: l.age.Used / 1000,
 			Unused: l.unused, Rotation: l.rotation,
 		}
-		s.describeFields(item)
+		if !item.GetDeleted() {
+			s.describeFields(item, version)
+		}
 		if _, known := seesConsumers[l.vault]; !known {
 			seesConsumers[l.vault] = s.mayDo(gate.OnVault(policy.ConsumerList, l.vault))
 		}
@@ -193,21 +195,16 @@ func (s *callerView) describeSecrets(page []*listedSecret) (items []*hizov1.Find
 }
 
 // describeFields decrypts a secret, because field names are encrypted with the values.
-func (s *callerView) describeFields(item *hizov1.FindSecretsResponse_Item) {
+func (s *callerView) describeFields(item *hizov1.FindSecretsResponse_Item, version fsm.VersionData) {
 	vault, path := item.GetVault(), item.GetPath()
 	if !s.mayDo(gate.Subject{Action: policy.Versions, Resource: policy.Secret(vault, path), Name: vault + "/" + path}) {
 		return
 	}
-	draft, err := s.Query().OpenDraft(fsm.Ref{Vault: vault, Path: path, Version: item.GetCurrent()})
-	if err != nil {
-		return // a deleted or damaged version must not hide the other secrets
-	}
-	defer draft.Wipe()
-	fields := draft.Fields()
+	fields := s.FieldNames(version)
 	if item.Fields = uint32(len(fields)); item.GetExpiresUnix() == 0 {
 		return
 	}
-	dates := s.Store.FieldDates(draft.From, fields)
+	dates := s.Store.FieldDates(version.Ref, fields)
 	isFirst := func(field string) bool { return dates[field].Expires/1000 == item.GetExpiresUnix() }
 	if i := slices.IndexFunc(fields, isFirst); i >= 0 {
 		item.ExpiringField = fields[i]

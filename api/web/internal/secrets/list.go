@@ -12,7 +12,7 @@ import (
 // The numbers of secrets up to which the filters show counts. A page load counts few, so that it is
 // fast. The first live update follows at once, and counts more.
 const (
-	countOnLoad   = 100
+	countOnLoad   = 50
 	countOnUpdate = 5000
 )
 
