@@ -317,3 +317,62 @@ func TestSetChangesOnlyNamedSettings(t *testing.T) {
 		t.Errorf("before %v, after %v", before, got)
 	}
 }
+
+// heldTarget is a target whose Apply step waits until `release` is closed.
+type heldTarget struct {
+	target.Target
+	release chan struct{}
+}
+
+func (h heldTarget) Apply(ctx context.Context, a target.Attempt) error {
+	select {
+	case <-h.release:
+		return h.Target.Apply(ctx, a)
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+func TestUpdateOfOtherFieldsDuringRotation(t *testing.T) {
+	t.Parallel()
+	held := heldTarget{generated.New(), make(chan struct{})}
+	rotations := rotate.New(rotate.Config{Targets: map[string]target.Target{"generated": held}})
+	c, ctx := apitest.Start(t, apitest.Options{
+		Options: clustertest.Options{Nodes: 1, LeaderTasks: func(string) []cluster.LeaderTask {
+			return []cluster.LeaderTask{rotations.RunLeaderTask}
+		}},
+		Configure: func(conf *api.Config) { conf.Rotations = rotations },
+	}), t.Context()
+	c.Vault("ml")
+	c.Put("ml", "db", "password", "first")
+	must(c.Engineer.Rotations().Set(ctx, &hizov1.SetRotationRequest{
+		Vault: "ml", Path: "db", Target: "generated", Options: map[string]string{"field": "password"},
+		EverySeconds: 86400, GraceSeconds: 3600,
+	}))
+	stage := func() string {
+		return must(c.Engineer.Rotations().Get(ctx, &hizov1.GetRotationRequest{Vault: "ml", Path: "db"})).GetStage()
+	}
+	update := func(set map[string][]byte, unset ...string) error {
+		_, err := c.Engineer.Secrets().Update(ctx, &hizov1.UpdateRequest{Vault: "ml", Path: "db", Set: set, Unset: unset})
+		return err
+	}
+	reveal := func(version uint32) map[string][]byte {
+		return must(c.Engineer.Secrets().Reveal(ctx,
+			&hizov1.RevealRequest{Vault: "ml", Path: "db", Version: version, Reason: "test"})).GetFields()
+	}
+	must(c.Engineer.Rotations().Run(ctx, &hizov1.RunRotationRequest{Vault: "ml", Path: "db"}))
+	c.Await("a pending version", func() bool { return stage() == "staged" })
+
+	time.AfterFunc(100*time.Millisecond, func() { close(held.release) }) // usually while the update waits
+	must(0, update(map[string][]byte{"host": []byte("db-2")}))
+	rotated, edited := reveal(2), reveal(0)
+	if string(edited["host"]) != "db-2" || !slices.Equal(edited["password"], rotated["password"]) || stage() != "promoted" {
+		t.Errorf("the edit has made %q from %q, in the stage %s", edited, rotated, stage())
+	}
+	for _, err := range []error{update(map[string][]byte{"password": []byte("mine")}), update(nil, "password")} {
+		if !strings.Contains(fmt.Sprint(err), "rotation of this secret is in progress") {
+			t.Errorf("a change of the rotated field: %v", err)
+		}
+	}
+	must(0, update(nil, "host"))
+}

@@ -2,6 +2,7 @@ package fsm
 
 import (
 	"bytes"
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -467,6 +468,23 @@ func (t *tx) endStuckAttempt(vault, path string, version uint32) string {
 	return r.Failure
 }
 
+// admitDuringRotation reports whether a write can proceed although a rotation is in progress. It
+// cannot while a version is pending, because promoting that version would undo the write. Nor can
+// it push out a version that the rotation still needs. An admitted write inherits the exposure of
+// the rotated value, because it has the same value.
+func (t *tx) admitDuringRotation(head *Secret, put *SecretPut) bool {
+	a := find[Rotation](t, ObjRotation(head.Vault, head.Path)).Attempt
+	evicts := head.Next+1-head.Oldest > MaxVersions && head.Oldest >= cmp.Or(a.Old, a.Version)
+	if a.Pending() || put.KeepsRotated != a.Version || evicts {
+		return false
+	}
+	name := objExposure(head.Vault, head.Path)
+	if e := find[exposure](t, name); e != nil && e.Through >= a.Version {
+		t.put(name, &exposure{Through: put.Version, Principal: e.Principal, Joined: e.Joined})
+	}
+	return true
+}
+
 // Full reports whether adding a version would delete the secret's current version. That is the case
 // if the secret has MaxVersions stored versions, and the oldest of them is the current one. Failed
 // rotations can cause this, because each adds a version without making it current.
@@ -802,7 +820,7 @@ func (v *verifier) checkRotations() {
 					name, a.State, head.Pending, head.Current, a.Old, a.Version)
 			}
 		case RotationPromoted, RotationRetiring:
-			if head.Pending != 0 || head.Current != a.Version || head.Previous != a.Old {
+			if head.Pending != 0 || head.Current < a.Version || head.Current == a.Version && head.Previous != a.Old {
 				v.reportf("rotation %q in state %d: version %d is current, the attempt is from %d to %d",
 					name, a.State, head.Current, a.Old, a.Version)
 			}

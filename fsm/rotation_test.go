@@ -470,3 +470,54 @@ func TestDerivedSettingsDoNotOverwriteNewerOnes(t *testing.T) {
 		t.Error("a new schedule keeps the next run of the old one")
 	}
 }
+
+// edit writes a version that keeps the fields of the rotation's version 2.
+func (w *rotated) edit(version uint32) fsm.Command {
+	return w.do(&fsm.SecretPut{
+		Vault: "ml", Path: "db", Version: version, CAS: -1, Data: fsmtest.Sealed("ml", "db", version), KeepsRotated: 2,
+	})
+}
+
+func TestOtherFieldsChangeDuringRotation(t *testing.T) {
+	w := newRotated(t, nil)
+	w.ok(w.stage(2))
+	for state := fsm.RotationStaged; state < fsm.RotationPromoted; state++ {
+		w.want(fsm.CodeRotating, w.edit(3)) // promoting the pending version would undo it
+		w.ok(w.advance(state, state+1))
+	}
+	w.ok(w.edit(3), w.edit(4))
+	w.want(fsm.CodeRotating, w.Put("ml", "db", 5))
+	for _, needed := range []uint32{1, 2, 4} {
+		w.want(fsm.CodeRotating, w.do(&fsm.SecretDestroy{Vault: "ml", Path: "db", Versions: []uint32{needed}}))
+	}
+
+	// An edit does not cancel a failing retirement, which would leave the old value valid.
+	w.later(60_000)
+	w.ok(w.advance(4, 5), w.fail(5, false), w.edit(5), w.advance(5, 7))
+	if h := w.head(); h.Current != 5 || h.Rotating {
+		t.Errorf("the rotation has undone an edit: %+v", h)
+	}
+	for _, v := range w.s.Versions("ml", "db") {
+		if (v.Deleted != 0) != (v.Number == 1) {
+			t.Errorf("only version 1 should be retired: %+v", v)
+		}
+	}
+}
+
+func TestEditsKeepTheVersionsThatARotationNeeds(t *testing.T) {
+	w := newRotated(t, nil)
+	w.toPromoted()
+	for version := uint32(3); version <= fsm.MaxVersions; version++ {
+		w.ok(w.edit(version))
+	}
+	w.want(fsm.CodeRotating, w.edit(fsm.MaxVersions+1))
+}
+
+func TestEditKeepsTheExposureOfTheRotatedValue(t *testing.T) {
+	w := newRotated(t, nil)
+	w.toPromoted()
+	w.ok(w.do(&fsm.RotationRun{Vault: "ml", Path: "db", Now: true}), w.edit(3), w.advance(4, 5), w.advance(5, 7), w.stage(4))
+	if !w.s.WithoutGrace(new(w.rotation())) {
+		t.Error("version 3 has the leaked value of version 2, but gets a grace period")
+	}
+}

@@ -113,6 +113,10 @@ type SecretPut struct {
 	CAS         int64
 	Data        EncryptedValue
 	Dates       DateChange
+	// KeepsRotated, if not 0, is the version that the rotation in progress has made current. The
+	// proposer has checked that the new version keeps every field that this rotation changed, so the
+	// rotation need not block the write.
+	KeepsRotated uint32
 }
 
 // SecretPutOnce is a check-and-set SecretPut for clients that use a new request ID for each retry.
@@ -313,7 +317,7 @@ func (b *SecretPut) apply(t *tx) outcome {
 		head = *have
 	}
 	out := wroteVersion(b.Version)
-	if head.Rotating {
+	if head.Rotating && !t.admitDuringRotation(&head, b) {
 		if out.note = t.endStuckAttempt(b.Vault, b.Path, b.Version); out.note == "" {
 			// Reject the write, because a rotation of the secret is in progress and is not stuck.
 			// The write would replace the value that the rotation has set on the target server.
@@ -490,7 +494,7 @@ func (t *tx) changeVersions(b SecretDelete, event EventKind) outcome {
 			return reject(CodeInvalid)
 		case v.Destroyed && event != EventDestroyed:
 			return reject(CodeDestroyed)
-		case have.Rotating && event != EventUndeleted && have.rotationNeeds(number):
+		case have.Rotating && event != EventUndeleted && t.rotationNeeds(have, number):
 			return reject(CodeRotating)
 		}
 		seen[number] = true
@@ -528,8 +532,9 @@ func (t *tx) changeVersions(b SecretDelete, event EventKind) outcome {
 
 // rotationNeeds reports whether the rotation in progress may still need the given version to log in
 // to the target server.
-func (s *Secret) rotationNeeds(number uint32) bool {
-	return number == s.Pending || number == s.Current || number == s.Previous
+func (t *tx) rotationNeeds(head *Secret, number uint32) bool {
+	a := find[Rotation](t, ObjRotation(head.Vault, head.Path)).Attempt
+	return number == a.Old || number == a.Version || number == head.Current || number == head.Previous
 }
 
 func (v *verifier) checkSecrets() {

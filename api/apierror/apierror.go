@@ -315,7 +315,7 @@ func FromResult(r fsm.Result) error {
 		e.Message = QuotaReached(q.Vault, q.Quota, q.Limit.Max(q.Quota), q.Limit.String())
 	}
 	if r.Code == fsm.CodeRotating {
-		e.Message = "a rotation of this secret is in progress: wait until it has finished (`hizo rotation status`), or cancel it with `hizo rotation delete --force`; if one of its steps has failed, `hizo secret put` cancels it too"
+		e.Message = "a rotation of this secret is in progress: `hizo secret set` can change the fields that it does not rotate; otherwise wait until it has finished (`hizo rotation status`), or cancel it with `hizo rotation delete --force`; if one of its steps has failed, `hizo secret put` cancels it too"
 	}
 	if r.Code == fsm.CodeConflict {
 		e.Message = fmt.Sprintf("the current version is %d, not the expected one: read it, then retry", r.Version)

@@ -139,6 +139,14 @@ func (d *Draft) Size() (n int) {
 	return n
 }
 
+// Differs reports whether a field has another value in the other draft, or is in only one of them.
+// The result can confirm a guessed value, so only a caller who may reveal the secret may learn it.
+func (d *Draft) Differs(other *Draft, field string) bool {
+	own, inOwn := d.value[field]
+	theirs, inTheirs := other.value[field]
+	return inOwn != inTheirs || subtle.ConstantTimeCompare(own.Reveal(), theirs.Reveal()) != 1
+}
+
 // Set sets a field to a copy of value.
 func (d *Draft) Set(field string, value []byte, isJSON bool) {
 	d.Unset(field)

@@ -2988,13 +2988,17 @@ func (x *VersionsRequest) GetWithMetadata() bool {
 }
 
 type VersionsResponse struct {
-	state         protoimpl.MessageState    `protogen:"open.v1"`
-	Items         []*VersionsResponse_Item  `protobuf:"bytes,1,rep,name=items,proto3" json:"items,omitempty"`
-	Current       uint32                    `protobuf:"varint,2,opt,name=current,proto3" json:"current,omitempty"` // number of the current version, even if it is destroyed; 0 if there is none
-	Metadata      *SecretMetadata           `protobuf:"bytes,3,opt,name=metadata,proto3" json:"metadata,omitempty"`
-	Summary       *ListSecretsResponse_Item `protobuf:"bytes,4,opt,name=summary,proto3" json:"summary,omitempty"` // the secret as List returns it; not set by Inject
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state    protoimpl.MessageState    `protogen:"open.v1"`
+	Items    []*VersionsResponse_Item  `protobuf:"bytes,1,rep,name=items,proto3" json:"items,omitempty"`
+	Current  uint32                    `protobuf:"varint,2,opt,name=current,proto3" json:"current,omitempty"` // number of the current version, even if it is destroyed; 0 if there is none
+	Metadata *SecretMetadata           `protobuf:"bytes,3,opt,name=metadata,proto3" json:"metadata,omitempty"`
+	Summary  *ListSecretsResponse_Item `protobuf:"bytes,4,opt,name=summary,proto3" json:"summary,omitempty"` // the secret as List returns it; not set by Inject
+	// What restricts a caller who may change the secret but not reveal it, such as a Writer.
+	// "managed": a rotation or a lease role uses the secret, so the caller cannot change it.
+	// "fixed-fields": a pipeline references all fields with #*, so the caller cannot add one.
+	WriteRestriction *string `protobuf:"bytes,5,opt,name=write_restriction,json=writeRestriction,proto3,oneof" json:"write_restriction,omitempty"` // One of: managed, fixed-fields.
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *VersionsResponse) Reset() {
@@ -3053,6 +3057,13 @@ func (x *VersionsResponse) GetSummary() *ListSecretsResponse_Item {
 		return x.Summary
 	}
 	return nil
+}
+
+func (x *VersionsResponse) GetWriteRestriction() string {
+	if x != nil && x.WriteRestriction != nil {
+		return *x.WriteRestriction
+	}
+	return ""
 }
 
 type ChangeVersionsRequest struct {
@@ -10187,18 +10198,20 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\x0fVersionsRequest\x12\x14\n" +
 	"\x05vault\x18\x01 \x01(\tR\x05vault\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x12#\n" +
-	"\rwith_metadata\x18\x03 \x01(\bR\fwithMetadata\"\xe3\x02\n" +
+	"\rwith_metadata\x18\x03 \x01(\bR\fwithMetadata\"\xab\x03\n" +
 	"\x10VersionsResponse\x124\n" +
 	"\x05items\x18\x01 \x03(\v2\x1e.hizo.v1.VersionsResponse.ItemR\x05items\x12\x18\n" +
 	"\acurrent\x18\x02 \x01(\rR\acurrent\x123\n" +
 	"\bmetadata\x18\x03 \x01(\v2\x17.hizo.v1.SecretMetadataR\bmetadata\x12;\n" +
-	"\asummary\x18\x04 \x01(\v2!.hizo.v1.ListSecretsResponse.ItemR\asummary\x1a\x8c\x01\n" +
+	"\asummary\x18\x04 \x01(\v2!.hizo.v1.ListSecretsResponse.ItemR\asummary\x120\n" +
+	"\x11write_restriction\x18\x05 \x01(\tH\x00R\x10writeRestriction\x88\x01\x01\x1a\x8c\x01\n" +
 	"\x04Item\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12\x14\n" +
 	"\x05stage\x18\x02 \x01(\tR\x05stage\x12!\n" +
 	"\fcreated_unix\x18\x03 \x01(\x03R\vcreatedUnix\x12\x0e\n" +
 	"\x02by\x18\x04 \x01(\tR\x02by\x12!\n" +
-	"\fdeleted_unix\x18\x05 \x01(\x03R\vdeletedUnix\"w\n" +
+	"\fdeleted_unix\x18\x05 \x01(\x03R\vdeletedUnixB\x14\n" +
+	"\x12_write_restriction\"w\n" +
 	"\x15ChangeVersionsRequest\x12\x14\n" +
 	"\x05vault\x18\x01 \x01(\tR\x05vault\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x12\x1a\n" +
@@ -11195,6 +11208,7 @@ func file_hizov1_hizo_proto_init() {
 		(*StartRequest_Spiffe)(nil),
 	}
 	file_hizov1_hizo_proto_msgTypes[41].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[43].OneofWrappers = []any{}
 	file_hizov1_hizo_proto_msgTypes[48].OneofWrappers = []any{}
 	file_hizov1_hizo_proto_msgTypes[54].OneofWrappers = []any{}
 	file_hizov1_hizo_proto_msgTypes[62].OneofWrappers = []any{}

@@ -878,7 +878,8 @@ type SecretServiceClient interface {
 	Put(ctx context.Context, in *PutRequest, opts ...grpc.CallOption) (*PutResponse, error)
 	// Update creates a new version of a secret from an existing version. Fields that the request does
 	// not mention are copied inside the cluster. It requires the "put" permission, and creates a
-	// version even if no value changed.
+	// version even if no value changed. During a rotation, it can change only the fields that the
+	// rotation has not changed, and waits up to five seconds for the rotation's version to be current.
 	Update(ctx context.Context, in *UpdateRequest, opts ...grpc.CallOption) (*PutResponse, error)
 	// Fields returns the field names of the given secret versions. Optionally, it also reports which
 	// versions have equal values in a field. It never returns a value.
@@ -1072,7 +1073,8 @@ type SecretServiceServer interface {
 	Put(context.Context, *PutRequest) (*PutResponse, error)
 	// Update creates a new version of a secret from an existing version. Fields that the request does
 	// not mention are copied inside the cluster. It requires the "put" permission, and creates a
-	// version even if no value changed.
+	// version even if no value changed. During a rotation, it can change only the fields that the
+	// rotation has not changed, and waits up to five seconds for the rotation's version to be current.
 	Update(context.Context, *UpdateRequest) (*PutResponse, error)
 	// Fields returns the field names of the given secret versions. Optionally, it also reports which
 	// versions have equal values in a field. It never returns a value.

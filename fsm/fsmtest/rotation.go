@@ -56,6 +56,17 @@ func (r *Random) rotation(who string) fsm.Command {
 			RetryAt: r.Time + 1000,
 			Abandon: r.rng.IntN(2) == 0, NextRun: r.Time + 60_000,
 		})
+	case 2:
+		if a.State == fsm.RotationPromoted {
+			head, _ := r.store.Secret(have.Vault, have.Path)
+			v, _ := r.store.Vault(have.Vault)
+			put := &fsm.SecretPut{
+				Vault: have.Vault, Path: have.Path, Version: head.Next, CAS: -1,
+				Data: Sealed(have.Vault, have.Path, head.Next), KeepsRotated: a.Version,
+			}
+			put.Data.Generation = v.Generation
+			return r.Command(who, "put", on, put)
+		}
 	case 1:
 		c := fromLeader(&fsm.RotationUse{
 			Vault: have.Vault, Path: have.Path, ID: a.ID, Refs: []fsm.Ref{

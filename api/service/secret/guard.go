@@ -51,6 +51,26 @@ func (s *Service) change(
 	return s.gate.Do(ctx, call)
 }
 
+// writeRestriction returns VersionsResponse.write_restriction for the secret that t names. The caller
+// could learn the same by trying a change.
+func writeRestriction(a *gate.Attempt, t gate.Subject) (*string, error) {
+	t.Action = policy.Reveal
+	if reveals, err := a.Allows(t); reveals || err != nil {
+		return nil, err
+	}
+	t.Action = policy.Put
+	if writes, err := a.Allows(t); !writes || err != nil {
+		return nil, err
+	}
+	switch g := (guard{a, name.Resource{Vault: t.Resource.Vault(), Path: t.Resource.Name()}, true}); {
+	case g.checkUnmanaged() != nil:
+		return new("managed"), nil
+	case g.limitsFields():
+		return new("fixed-fields"), nil
+	}
+	return nil, nil
+}
+
 // checkUnmanaged denies the change if the secret has a rotation, or is the admin secret of a
 // rotation or lease role. The cluster uses these secrets to set passwords, so a caller who changed
 // the username field could choose whose password is set. The check applies even if the secret does

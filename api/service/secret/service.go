@@ -308,11 +308,17 @@ func (s *Service) Versions(ctx context.Context, req *hizov1.VersionsRequest) (*h
 	if err != nil {
 		return nil, err
 	}
-	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{t}},
+	var restriction *string
+	call := &gate.Call{Prepare: func(a *gate.Attempt) (err error) {
+		a.Subjects = []gate.Subject{t}
+		restriction, err = writeRestriction(a, t)
+		return err
+	}}
+	return gate.Read(ctx, s.gate, call,
 		func(res *gate.Result) (*hizov1.VersionsResponse, error) {
 			out, err := versionsOf(res.Store, req.GetVault(), req.GetPath(), req.GetWithMetadata())
 			if head, ok := res.Store.Secret(req.GetVault(), req.GetPath()); ok && err == nil {
-				out.Summary = summarize(res.Store, head, res.Time)
+				out.Summary, out.WriteRestriction = summarize(res.Store, head, res.Time), restriction
 			}
 			return out, err
 		})

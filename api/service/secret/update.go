@@ -58,6 +58,10 @@ func (s *Service) Update(ctx context.Context, req *hizov1.UpdateRequest) (*hizov
 					return apierror.Conflict("%s has a rotation, so its server may reject an earlier value: change single fields with `hizo secret set`, or run `hizo rotation delete` first", t.Name)
 				}
 			}
+			var err error
+			if put.KeepsRotated, err = keptRotation(ctx, a, req); err != nil {
+				return err
+			}
 			draft, err := a.OpenDraft(fsm.Ref{Vault: vault.Name, Path: req.GetPath(), Version: req.GetFromVersion()})
 			if err != nil {
 				return err
