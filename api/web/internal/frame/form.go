@@ -25,7 +25,7 @@ type Outcome struct {
 	Go      string // local path that the browser navigates to next; never taken from the request
 	Block   string // a template to render in the form; without a Message, the form keeps its input
 	Data    any    // data for the Block template
-	Into    string // ID of the element that shows Block; the default is above the form's buttons
+	Into    string // ID of the element that shows Block, or of the table cell that shows Value; default: in the form
 	Value   string // secret value; sent only to the page's script, which shows it for 30 seconds
 
 	// ceremony is a passkey prompt that the page's script must run before it resubmits the form.

@@ -346,8 +346,35 @@ function valueTree(value) {
       "after Copy, if it is still open and as soon as it has the focus. Your system's clipboard history may keep a copy."]];
 }
 
+// showInRow shows a value in a table cell. The cell's row has the buttons that copy and hide it.
+function showInRow(cell, value) {
+  hideValues();
+  cell.append(build(["div", { "data-secret": "" }, valueTree(value)[2],
+    ["span", { class: "badge info", role: "timer", "data-hides": Date.now() + SHOW_MS }]]));
+  hideTimer = setTimeout(hideValues, SHOW_MS);
+  countDownValue();
+  cell.closest("tr").querySelector("[data-hide]").focus();
+  if (document.hidden) hideValues();
+}
+
+function countDownValue() {
+  const badge = document.querySelector("[data-hides]");
+  if (badge) setText(badge, `Hides in ${Math.max(1, Math.round((badge.dataset.hides - Date.now()) / 1000))} s`);
+}
+
+// copyValue puts a value into the clipboard, and reports whether the browser has allowed that.
+function copyValue(value) {
+  return navigator.clipboard.writeText(value).then(() => (clipboardDue = Date.now() + SHOW_MS, true), () => false);
+}
+
 function hideValues() {
   clearTimeout(hideTimer);
+  for (const shown of document.querySelectorAll("td > [data-secret]")) {
+    const row = shown.closest("tr"), focused = row.contains(document.activeElement);
+    shown.querySelector(".value").replaceChildren();
+    shown.remove();
+    if (focused) row.querySelector(".btn").focus();
+  }
   for (const shown of document.querySelectorAll("[data-secret]")) {
     shown.closest("form")?.classList.remove("done");
     if (shown.contains(document.activeElement)) shown.closest("form")?.querySelector(".primary")?.focus();
@@ -357,7 +384,7 @@ function hideValues() {
 }
 
 async function copy(pressed) {
-  const text = pressed.closest("[data-secret], .command").querySelector("pre");
+  const text = pressed.closest("[data-secret], .command, tr").querySelector("pre");
   try {
     await navigator.clipboard.writeText(text.matches("[data-link]") ? location.origin + text.textContent : text.textContent);
     clipboardDue = text.matches(".value") ? Date.now() + SHOW_MS : Infinity;
@@ -479,6 +506,13 @@ async function submit(form, pressed) {
     if (field) markField(field, reply.problem);
   } else if (reply.go) {
     location.assign(reply.go);
+  } else if (reply.value && form.isConnected && form.matches("[data-clipboard]") && await copyValue(reply.value)) {
+    await closeDialog();
+    notice(build(note("good", `Copied. ${reply.message}`)));
+  } else if (reply.value && form.isConnected && byId(reply.into)?.matches("td")) {
+    await closeDialog();
+    showInRow(byId(reply.into), reply.value);
+    notice(build(note("good", reply.message)));
   } else if (inDialog && reply.message && !reply.value && !reply.tree) {
     stale = true;
     await closeDialog();
@@ -489,7 +523,7 @@ async function submit(form, pressed) {
     if (reply.value) hideValues();
     if (inDialog) stale ||= Boolean(reply.message);
     else if (reply.message && !reply.value) await refresh();
-    const into = reply.into && byId(reply.into);
+    const into = reply.tree && byId(reply.into);
     if (into) into.replaceChildren(...(reply.tree ?? []).map(build));
     say(reply.message && note("good", reply.message), reply.value && valueTree(reply.value), ...(into ? [] : reply.tree ?? []));
     if (inDialog && done) {
@@ -585,6 +619,7 @@ addEventListener("hashchange", takeCode);
 
 setInterval(() => {
   countDown();
+  countDownValue();
   wipeClipboard();
 }, 1000);
 setInterval(() => document.querySelectorAll("time[data-ago]").forEach(adapt), 10_000);
