@@ -196,7 +196,7 @@ async function ask(address, body) {
 async function refresh() {
   const reply = await ask(here());
   if (!reply.tree) return;
-  update([["div", { id: "screen" }, ...reply.tree]]);
+  update([["div", { id: "screen", class: "stack" }, ...reply.tree]]);
   if (root.dataset.live === "ended") listen();
 }
 
