@@ -353,7 +353,8 @@ func TestUpdateOfOtherFieldsDuringRotation(t *testing.T) {
 		return must(c.Engineer.Rotations().Get(ctx, &hizov1.GetRotationRequest{Vault: "ml", Path: "db"})).GetStage()
 	}
 	update := func(set map[string][]byte, unset ...string) error {
-		_, err := c.Engineer.Secrets().Update(ctx, &hizov1.UpdateRequest{Vault: "ml", Path: "db", Set: set, Unset: unset})
+		_, err := c.Engineer.Secrets().Update(ctx,
+			&hizov1.UpdateRequest{Vault: "ml", Path: "db", Set: set, Unset: unset})
 		return err
 	}
 	reveal := func(version uint32) map[string][]byte {
@@ -366,7 +367,8 @@ func TestUpdateOfOtherFieldsDuringRotation(t *testing.T) {
 	time.AfterFunc(100*time.Millisecond, func() { close(held.release) }) // usually while the update waits
 	must(0, update(map[string][]byte{"host": []byte("db-2")}))
 	rotated, edited := reveal(2), reveal(0)
-	if string(edited["host"]) != "db-2" || !slices.Equal(edited["password"], rotated["password"]) || stage() != "promoted" {
+	if string(edited["host"]) != "db-2" || !slices.Equal(edited["password"], rotated["password"]) ||
+		stage() != "promoted" {
 		t.Errorf("the edit has made %q from %q, in the stage %s", edited, rotated, stage())
 	}
 	for _, err := range []error{update(map[string][]byte{"password": []byte("mine")}), update(nil, "password")} {

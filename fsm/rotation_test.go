@@ -516,7 +516,8 @@ func TestEditsKeepTheVersionsThatARotationNeeds(t *testing.T) {
 func TestEditKeepsTheExposureOfTheRotatedValue(t *testing.T) {
 	w := newRotated(t, nil)
 	w.toPromoted()
-	w.ok(w.do(&fsm.RotationRun{Vault: "ml", Path: "db", Now: true}), w.edit(3), w.advance(4, 5), w.advance(5, 7), w.stage(4))
+	w.ok(w.do(&fsm.RotationRun{Vault: "ml", Path: "db", Now: true}), w.edit(3))
+	w.ok(w.advance(4, 5), w.advance(5, 7), w.stage(4))
 	if !w.s.WithoutGrace(new(w.rotation())) {
 		t.Error("version 3 has the leaked value of version 2, but gets a grace period")
 	}

@@ -45,12 +45,15 @@ var secretRoutes = map[string][]routeCase{
 }
 
 var secretPages = []pageCase{
-	{"lena", "/secret?name=a/db", []string{"Reveal password", "Edit password", "Add field", "Rotate now", "Delete secret"}},
+	{"lena", "/secret?name=a/db", []string{
+		"Reveal password", "Edit password", "Add field", "Rotate now", "Delete secret",
+	}},
 	{"lena", "/secret?name=a/db&tab=rotation", []string{"Next rotation", "Paused", `action="/rotations/resume"`}},
 	{"lena", "/secret?name=a/key&tab=rotation", []string{"not rotated", "Set up rotation"}},
 	{"lena", "/secret?name=a/db&tab=access", []string{
 		"Role SecurityEngineer in a", "Role Writer in a/db", "Share of hizo://a/db", "Pipeline a/train", "Grant access",
-		`href="/workload?name=a/job"`, "d.principal=user/lena", "!d.principal=user/alice", "!Test a policy", `!href="/user?`,
+		`href="/workload?name=a/job"`, "d.principal=user/lena", "!d.principal=user/alice",
+		"!Test a policy", `!href="/user?`,
 	}},
 	{"lena", "/secret?name=a/db&tab=versions", []string{"Destroy v1", "Consumers"}},
 	{"lena", "/secret?name=a/db&tab=activity", []string{"Stored v1", "!Denied"}},
@@ -98,7 +101,8 @@ func TestWriterChangesFields(t *testing.T) {
 		{"/secret/set", "field=password&value=new&add=1", "already exists"},
 		{"/secret/set", "field=a+b&value=new&add=1", "Field:field"},
 		{"/secret/set", "field=host&value=new&expires=soon", "Field:expires"},
-		{"/secret/set", "field=pasword&value=+new&add=1&answer.field.pasword=existing&answer.space.password=trim", "version 2"},
+		{"/secret/set", "field=pasword&value=+new&add=1&answer.field.pasword=existing&answer.space.password=trim",
+			"version 2"},
 		{"/secret/set", "field=host&value=db&add=1&expires=2001-01-01", "version 3"},
 		{"/secret/annotate", "owner=will&description=For+tests", "saved"},
 	} {

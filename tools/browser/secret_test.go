@@ -288,7 +288,7 @@ forbid(principal == Hizo::Workload::"@/job", action == Hizo::Action::"inject", r
 	}
 	j.gets("P", "cannot inject", "-e", "P=hizo://"+j.secret+"#password")
 	openSecret(p, j.secret, "Activity")
-	p.Wait("/job\tReceived password of v2")
+	p.Wait("/job\tReceived v2: password")
 }
 
 func TestVersionsAreDeletedAndRestored(t *testing.T) {
@@ -335,7 +335,8 @@ func populateSecret(t *testing.T, c *Cluster) {
 		"--wait-for-consumers")
 	c.Hizo(t, "user", "create", "features-lead@example.com", "--no-password")
 	start := func(workload string, flags ...string) {
-		job := c.Command(t, slices.Concat([]string{"--token-file", dir + "/" + workload, "run"}, flags, []string{"--", "cat"})...)
+		job := c.Command(t,
+			slices.Concat([]string{"--token-file", dir + "/" + workload, "run"}, flags, []string{"--", "cat"})...)
 		input, err := job.StdinPipe()
 		must(t, errors.Join(err, job.Start()))
 		t.Cleanup(func() { _, _ = input.Close(), job.Wait() })
@@ -367,7 +368,8 @@ func populateSecret(t *testing.T, c *Cluster) {
 	}
 	awaitConsumers(5)
 
-	c.Hizo(t, "secret", "put", longSecret, "token=value", "a_field_with_a_very_long_name_that_has_to_wrap_somewhere=value")
+	c.Hizo(t, "secret", "put", longSecret, "token=value",
+		"a_field_with_a_very_long_name_that_has_to_wrap_somewhere=value")
 	for i := range 12 {
 		pipeline := fmt.Sprintf("features/backfill-embeddings-for-recommendations-%02d", i)
 		create := []string{"pipeline", "create", pipeline}

@@ -22,14 +22,17 @@ func keptRotation(ctx context.Context, a *gate.Attempt, req *hizov1.UpdateReques
 	if attempt.State == fsm.RotationIdle || attempt.Pending() {
 		return 0, nil
 	}
-	rotated, err := a.OpenDraft(fsm.Ref{Vault: req.GetVault(), Path: req.GetPath(), Version: attempt.Version})
+	open := func(version uint32) (*gate.Draft, error) {
+		return a.OpenDraft(fsm.Ref{Vault: req.GetVault(), Path: req.GetPath(), Version: version})
+	}
+	rotated, err := open(attempt.Version)
 	if err != nil {
 		return 0, err
 	}
 	defer rotated.Wipe()
 	old := &gate.Draft{}
 	if attempt.Old != 0 {
-		if old, err = a.OpenDraft(fsm.Ref{Vault: req.GetVault(), Path: req.GetPath(), Version: attempt.Old}); err != nil {
+		if old, err = open(attempt.Old); err != nil {
 			return 0, err
 		}
 		defer old.Wipe()

@@ -58,6 +58,12 @@ func (a accessRow) Through() string {
 	return frame.Capitalize(a.GetKind()) + " " + a.GetName()
 }
 
+// Tracked reports whether the accesses on this path are releases that are audited under the
+// principal's own name.
+func (a accessRow) Tracked() bool {
+	return a.GetKind() != "share" && a.GetAction() != "put" && !strings.HasPrefix(a.GetPrincipal(), "group/")
+}
+
 // Shared returns the resource of a share.
 func (a accessRow) Shared() string { return strings.Join(a.GetReferences(), " ") }
 
@@ -208,7 +214,7 @@ func revokeAccess(r *frame.Request, _ name.Resource) (_ frame.Outcome, err error
 	default:
 		err = frame.Invalid("Choose a role, a policy, a share or a pipeline.")
 	}
-	return frame.Outcome{Message: "Access is revoked. Values that were already received stay valid until you rotate them."}, err
+	return frame.Outcome{Message: "Access is revoked. Values already received stay valid until rotated."}, err
 }
 
 func loadTestPolicy(_ *frame.Request, s *secret) (frame.Page, error) {

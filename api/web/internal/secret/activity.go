@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/policy"
@@ -24,10 +25,11 @@ func (s *secret) releases(r *frame.Request) (*hizov1.WhoResponse, error) {
 type event struct {
 	Principal, URL string
 	Action         string
-	Kind           string // "release", "change" or "denial"
+	Fields         []string // that were released; empty for all
+	Kind           string   // "release", "change" or "denial"
 	Millis         int64
 	Sequence       uint64 // of the audit record; 0 if unknown
-	Count          int    // of consecutive equal events
+	Count          int    // of consecutive events that the row combines
 }
 
 type activityView struct {
@@ -54,8 +56,8 @@ func loadActivityTab(r *frame.Request, s *secret) (frame.Page, error) {
 	var all []event
 	for _, g := range given.GetReleases() {
 		all = append(all, event{
-			Principal: g.GetPrincipal(), Action: releaseText(g), Kind: "release", Millis: g.GetTimeUnixMs(),
-			Sequence: g.GetSequence(),
+			Principal: g.GetPrincipal(), Action: releaseText(g), Fields: strings.Fields(g.GetField()), Kind: "release",
+			Millis: g.GetTimeUnixMs(), Sequence: g.GetSequence(),
 		})
 	}
 	for _, v := range s.Versions.GetItems() {
@@ -81,7 +83,7 @@ func loadActivityTab(r *frame.Request, s *secret) (frame.Page, error) {
 	}
 	view.Events, view.List = frame.Paginate(r, mergeRepeats(all), frame.Table[event]{
 		Placeholder: "Filter by identity or action", Filters: filters,
-		Text: func(e event) string { return e.Principal + " " + e.Action },
+		Text: func(e event) string { return fmt.Sprint(e.Principal, " ", e.Action, e.Fields) },
 	})
 	for i := range view.Events {
 		view.Events[i].URL = principalURL(r.Viewer, view.Events[i].Principal)
@@ -93,23 +95,28 @@ func ofKind(kind, label string) frame.Filter[event] {
 	return frame.Filter[event]{Key: kind, Label: label, Match: func(e event) bool { return e.Kind == kind }}
 }
 
-// mergeRepeats sorts events, newest first, and combines consecutive equal ones.
+// mergeRepeats sorts events, newest first, and combines consecutive ones that differ only in their
+// fields. A run that receives several fields has one record for each, but counts once.
 func mergeRepeats(events []event) (merged []event) {
 	slices.SortStableFunc(events, func(a, b event) int { return cmp.Compare(b.Millis, a.Millis) })
-	for _, e := range events {
-		if n := len(merged); n == 0 || merged[n-1].Principal != e.Principal || merged[n-1].Action != e.Action {
+	for i, e := range events {
+		if i == 0 || events[i-1].Principal != e.Principal || events[i-1].Action != e.Action ||
+			len(events[i-1].Fields) != len(e.Fields) {
+			e.Count = 1
 			merged = append(merged, e)
+			continue
 		}
-		merged[len(merged)-1].Count++
+		row := &merged[len(merged)-1]
+		if events[i-1].Millis != e.Millis {
+			row.Count++
+		}
+		row.Fields = slices.Compact(slices.Sorted(slices.Values(slices.Concat(row.Fields, e.Fields))))
 	}
 	return merged
 }
 
 func releaseText(g *hizov1.Release) string {
-	what := cmp.Or(g.GetField(), "all fields")
-	if g.GetVersion() != 0 {
-		what += fmt.Sprint(" of v", g.GetVersion())
-	}
+	what := fmt.Sprint("v", g.GetVersion())
 	if g.GetAsPipeline() != "" {
 		what += " in a run of " + g.GetAsPipeline()
 	}
@@ -120,6 +127,8 @@ func releaseText(g *hizov1.Release) string {
 		return "Received " + what
 	case "compare":
 		return "Compared " + what
+	case "rotation":
+		return "Used it for a rotation"
 	case "backup":
 		return "Included it in a backup"
 	}

@@ -194,7 +194,9 @@ func loadEditField(r *frame.Request, s *secret) (frame.Page, error) {
 	if view.Field != nil {
 		title, field = "Edit "+view.Field.GetName(), view.Field.GetName()
 	}
-	return frame.Page{Title: title, Data: view, Commands: []string{frame.Command("hizo secret set", s.Name, field)}}, err
+	return frame.Page{
+		Title: title, Data: view, Commands: []string{frame.Command("hizo secret set", s.Name, field)},
+	}, err
 }
 
 // expiry returns the form's expiry date as the start of that day in UTC, or 0 if there is none.

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/hizo/hizo/api/web/internal/frame"
 )
@@ -20,7 +21,7 @@ const (
 
 type column struct{ X, Width, maxText int }
 
-var secretColumn, pipelineColumn, principalColumn = column{0, 23, 22}, column{37, 23, 22}, column{72, 28, 28}
+var secretColumn, pipelineColumn, principalColumn = column{0, 23, 24}, column{37, 23, 24}, column{72, 28, 30}
 
 type graph struct {
 	Nodes  []*node
@@ -79,7 +80,9 @@ func newGraph(s *secret, rows []accessRow, consumers []*consumer) *graph {
 	place(pipelines, 0, upper)
 	place(runners, 0, upper)
 	place(direct, upper, len(direct))
-	root := &node{column: secretColumn, Name: s.Path, Note: fmt.Sprint("v", s.Versions.GetCurrent()), Icon: "key", Tone: "info"}
+	root := &node{
+		column: secretColumn, Name: s.Path, Note: fmt.Sprint("v", s.Versions.GetCurrent()), Icon: "key", Tone: "info",
+	}
 	place([]*node{root}, 0, upper)
 
 	g := &graph{
@@ -105,11 +108,14 @@ func newGraph(s *secret, rows []accessRow, consumers []*consumer) *graph {
 func (n *node) shown() *node { return cmp.Or(n.group, n) }
 
 // collectNodes returns a node for each pipeline, each principal that runs one, and each other access.
+// Names in the secret's own vault are shown without the vault.
 func collectNodes(s *secret, rows []accessRow, consumers []*consumer) (pipelines, runners, direct []*node) {
 	known := map[string]*node{}
 	for _, a := range rows {
 		who := &node{
-			column: principalColumn, Name: displayName(a.GetPrincipal()), Icon: a.Icon(), URL: a.URL, LastUnix: a.LastUnix,
+			column: principalColumn,
+			Name:   displayName(strings.Replace(a.GetPrincipal(), "workload/"+s.Vault+"/", "", 1)),
+			Icon:   a.Icon(), URL: a.URL, LastUnix: a.LastUnix,
 		}
 		if a.GetKind() != "pipeline" {
 			who.Note, who.Label = a.Through(), a.Permission()
@@ -122,8 +128,9 @@ func collectNodes(s *secret, rows []accessRow, consumers []*consumer) (pipelines
 		}
 		if known[a.Through()] == nil {
 			known[a.Through()] = &node{
-				column: pipelineColumn, Name: a.GetName(), Note: a.Scope(), Icon: "pipe",
-				URL: frame.URL("/pipeline", "name", a.GetName()),
+				column: pipelineColumn, Name: strings.TrimPrefix(a.GetName(), s.Vault+"/"), Note: a.Scope(),
+				Icon: "pipe",
+				URL:  frame.URL("/pipeline", "name", a.GetName()),
 			}
 			pipelines = append(pipelines, known[a.Through()])
 		}

@@ -21,13 +21,13 @@ var files embed.FS
 // Register adds the package's screens, dialogs and actions to h.
 func Register(h *frame.Handler) {
 	h.Templates(files, template.FuncMap{
-		"secretPrincipal": displayName, "secretDuration": durationText,
+		"secretPrincipal": displayName, "secretAuthor": authorName, "secretDuration": durationText,
 		"secretSeconds": func(ms int64) int64 { return ms / 1000 },
 	})
 	h.Screen("/secret", frame.Screen{Template: "secret", Load: withSecret(loadScreen), Section: "/secrets", Live: true})
 	for key, d := range map[string]frame.Dialog{
 		"reveal":         {Template: "secret-reveal", Icon: "eye", Load: withSecret(loadReveal)},
-		"references":     {Template: "secret-references", Icon: "copy", Class: "medium", Load: withSecret(loadReferences)},
+		"references":     {Template: "secret-references", Icon: "copy", Load: withSecret(loadReferences)},
 		"edit-field":     {Template: "secret-edit-field", Icon: "edit", Load: withSecret(loadEditField)},
 		"field-expiry":   {Template: "secret-expiry", Icon: "clock", Load: withSecret(loadExpiry)},
 		"remove-field":   {Template: "secret-remove-field", Icon: "trash", Load: withSecret(loadRemoveField)},
@@ -35,7 +35,9 @@ func Register(h *frame.Handler) {
 		"delete-secret":  {Template: "secret-delete", Icon: "trash", Load: withSecret(loadDelete)},
 		"change-version": {Template: "secret-change-version", Icon: "key", Load: withSecret(loadChangeVersion)},
 		"revoke-access":  {Template: "secret-revoke", Icon: "ban", Load: withSecret(loadRevoke)},
-		"test-policy":    {Template: "secret-test-policy", Icon: "shield", Class: "medium", Load: withSecret(loadTestPolicy)},
+		"test-policy": {
+			Template: "secret-test-policy", Icon: "shield", Class: "medium", Load: withSecret(loadTestPolicy),
+		},
 	} {
 		h.Dialog(key, d)
 	}
@@ -177,7 +179,8 @@ func loadScreen(r *frame.Request, s *secret) (page frame.Page, err error) {
 		view.Key = "fields" // a link may come from someone with other roles
 	}
 	for _, t := range shown {
-		view.Tabs = append(view.Tabs, frame.Link{Text: frame.Capitalize(t.key), URL: s.Tab(t.key), Current: t.key == view.Key})
+		view.Tabs = append(view.Tabs,
+			frame.Link{Text: frame.Capitalize(t.key), URL: s.Tab(t.key), Current: t.key == view.Key})
 		if t.key == view.Key {
 			page, err = t.load(r, s)
 		}
@@ -187,13 +190,20 @@ func loadScreen(r *frame.Request, s *secret) (page frame.Page, err error) {
 	return page, err
 }
 
-// displayName returns a principal's name without its kind. Nodes store versions only for rotations.
+// displayName returns a principal's name. It omits the kind of users and workloads.
 func displayName(principal string) string {
-	kind, rest, _ := strings.Cut(principal, "/")
-	if kind == "node" {
+	if kind, rest, _ := strings.Cut(principal, "/"); kind == "user" || kind == "workload" {
+		return rest
+	}
+	return principal
+}
+
+// authorName returns who stored a version. Nodes store versions only for rotations.
+func authorName(principal string) string {
+	if strings.HasPrefix(principal, "node/") {
 		return "rotation"
 	}
-	return cmp.Or(rest, principal)
+	return displayName(principal)
 }
 
 // principalURL returns the screen of a user or workload, or "" if there is none that v can see.
@@ -222,7 +232,8 @@ func loadEdit(_ *frame.Request, s *secret) (frame.Page, error) {
 
 func annotate(r *frame.Request, of name.Resource) (frame.Outcome, error) {
 	_, err := secrets(r).PutMetadata(r.Ctx, &hizov1.PutMetadataRequest{
-		Vault: of.Vault, Path: of.Path, MustExist: true, Owner: new(r.Get("owner")), Description: new(r.Get("description")),
+		Vault: of.Vault, Path: of.Path, MustExist: true,
+		Owner: new(r.Get("owner")), Description: new(r.Get("description")),
 	})
 	return frame.Outcome{Message: "The owner and description are saved."}, err
 }

@@ -214,7 +214,9 @@ func loadDelete(r *frame.Request, s *secret) (frame.Page, error) {
 	impact, err := versionImpact(r, s, 0)
 	return frame.Page{
 		Title: "Delete secret", Data: changeView{secret: s, Version: s.Versions.GetCurrent(), Impact: impact},
-		Commands: []string{frame.Command("hizo secret delete", s.Name), frame.Command("hizo secret destroy", s.Name, "--all")},
+		Commands: []string{
+			frame.Command("hizo secret delete", s.Name), frame.Command("hizo secret destroy", s.Name, "--all"),
+		},
 	}, err
 }
 
