@@ -71,8 +71,11 @@ var secretPages = []pageCase{
 
 // secretFields holds the rules for the fields of this area in TestPastedValuesAreNotStored.
 var secretFields = pasteRules{
-	stored: []string{"/secret/annotate owner", "/secret/annotate description", "/secret/policy policy"},
-	valid:  map[string]string{"expires": "2099-01-01", "/secret/draft text": anyPolicy},
+	stored: []string{
+		"/secret/annotate owner", "/secret/annotate description",
+		"/secret/reveal field", // never typed; the passkey signs it, and the encrypted part of the record has the proof
+	},
+	valid: map[string]string{"expires": "2099-01-01", "/secret/draft text": anyPolicy},
 }
 
 // A role in a vault needs a passkey for the same actions as a cluster-wide role.

@@ -21,7 +21,7 @@ const (
 
 type column struct{ X, Width, maxText int }
 
-var secretColumn, pipelineColumn, principalColumn = column{0, 23, 24}, column{37, 23, 24}, column{72, 28, 30}
+var secretColumn, pipelineColumn, principalColumn = column{0, 23, 24}, column{37, 23, 24}, column{72, 28, 28}
 
 type graph struct {
 	Nodes  []*node
