@@ -89,6 +89,7 @@ var fullLists = map[string]struct {
 	}},
 	"leases": {func(f *filler) { f.failedLeases(150, 2500) }, []fullList{
 		{"LeaseService.ListRoles", "roles", inML, 150},
+		{"LeaseService.ListRoles", "roles", "{}", 150},
 		{"LeaseService.List", "leases", "{}", 2500},
 		{"LeaseService.List", "leases", `{"identity": "user/alice"}`, 2500},
 		{"LeaseService.ListFailed", "leases", "{}", 2500},
@@ -102,6 +103,8 @@ var fullLists = map[string]struct {
 // reason why those lists need no pagination.
 var shortLists = map[string]string{
 	"16 scopes and 256 groups": "SSOProvider.scopes SSOProvider.admit",
+
+	"fixed by the program": "DescribeTargetsResponse.targets RotationTarget.options RotationTarget.Option.choices",
 
 	"fsm.MaxIDKeys and fsm.MaxIDAudiences": "IDProvider.keys Pipeline.audiences",
 

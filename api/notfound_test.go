@@ -92,7 +92,7 @@ var missingObjects = []struct{ service, methods, request, want string }{
 		"Rotation", "Get Run Reset DryRun Pause Resume History Delete Follow", `"vault":"ml","path":"db"`,
 		"rotation of secret ml/db",
 	},
-	{"Rotation", "Set", `"vault":"x","path":"db"`, "vault x"},
+	{"Rotation", "Set DryRunSettings", `"vault":"x","path":"db"`, "vault x"},
 	{"Sink", "DeleteSink Resend", `"name":"x"`, "sink x"},
 	{"Sink", "ConfirmChange CancelChange", `"id":"1111111111111111"`, "change 1111"},
 	{"SSO", "Unbind", `"user":"x"`, "single sign-on account of user/x"},

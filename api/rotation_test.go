@@ -41,12 +41,15 @@ func TestTargetsGetOnlyWhatTheCallerMayReveal(t *testing.T) {
 		options := map[string]map[string]string{
 			"http-key": {
 				"description": "jupyterhub", "url": "https://localhost",
-			}, "redis": {"host": "db"}, "ldap": {"host": "db"}, "generated": {},
+			}, "redis": {"host": "127.0.0.1:1"}, "ldap": {"host": "db"}, "generated": {},
 		}[kind]
 		options["admin"] = admin
-		_, err := c.Engineer.Rotations().Set(ctx, &hizov1.SetRotationRequest{
-			Vault: "ml", Path: path, Target: kind, EverySeconds: 3600, Options: options,
-		})
+		req := &hizov1.SetRotationRequest{Vault: "ml", Path: path, Target: kind, EverySeconds: 3600, Options: options}
+		_, tried := c.Engineer.Rotations().DryRunSettings(ctx, req)
+		_, err := c.Engineer.Rotations().Set(ctx, req)
+		if apitest.Reason(tried) != apitest.Reason(err) {
+			t.Errorf("%s for %s: the dry run gives %v, and Set gives %v", kind, path, tried, err)
+		}
 		return err
 	}
 	role := func(admin string) error {

@@ -230,9 +230,9 @@ func (s *Store) ClaimBindingsAfter(vault, after string) iter.Seq2[string, ClaimB
 	return listInVault[ClaimBinding](s, "claimbinding/", vault, after)
 }
 
-// LeaseRolesAfter is like UsersAfter, for the lease roles of one vault.
+// LeaseRolesAfter is like RotationsAfter, for lease roles.
 func (s *Store) LeaseRolesAfter(vault, after string) iter.Seq2[string, LeaseRole] {
-	return listAfter[LeaseRole](s, ObjLeaseRole(vault, ""), after)
+	return listInVault[LeaseRole](s, "leaserole/", vault, after)
 }
 
 // RotationsAfter is like WorkloadsAfter, for rotations.

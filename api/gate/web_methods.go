@@ -20,8 +20,9 @@ const (
 func webRuleOf(method string) webRule {
 	switch method {
 	case hizov1.SecretService_Reveal_FullMethodName,
-		// This method is read-only, but needs a signature because it connects to an address that
+		// These methods are read-only, but need a signature because they connect to an address that
 		// the caller chooses.
+		hizov1.RotationService_DryRunSettings_FullMethodName,
 		hizov1.SinkService_TestSink_FullMethodName:
 		return webSigned
 

@@ -44,7 +44,7 @@ type LeaseServiceClient interface {
 	// leases keep their original settings. It first creates and drops a user as a dry run, and
 	// rejects the role if the server rejects a statement or the administrator lacks a privilege.
 	PutRole(ctx context.Context, in *PutLeaseRoleRequest, opts ...grpc.CallOption) (*LeaseRole, error)
-	// ListRoles lists the lease roles of a vault.
+	// ListRoles lists the lease roles of a vault, or of all vaults of the caller.
 	ListRoles(ctx context.Context, in *ListLeaseRolesRequest, opts ...grpc.CallOption) (*ListLeaseRolesResponse, error)
 	// GetRole returns a lease role.
 	GetRole(ctx context.Context, in *LeaseRoleRequest, opts ...grpc.CallOption) (*LeaseRole, error)
@@ -208,7 +208,7 @@ type LeaseServiceServer interface {
 	// leases keep their original settings. It first creates and drops a user as a dry run, and
 	// rejects the role if the server rejects a statement or the administrator lacks a privilege.
 	PutRole(context.Context, *PutLeaseRoleRequest) (*LeaseRole, error)
-	// ListRoles lists the lease roles of a vault.
+	// ListRoles lists the lease roles of a vault, or of all vaults of the caller.
 	ListRoles(context.Context, *ListLeaseRolesRequest) (*ListLeaseRolesResponse, error)
 	// GetRole returns a lease role.
 	GetRole(context.Context, *LeaseRoleRequest) (*LeaseRole, error)

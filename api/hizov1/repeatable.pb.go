@@ -67,6 +67,8 @@ var repeatable = map[string]bool{
 	RotationService_Get_FullMethodName:               true,
 	RotationService_Follow_FullMethodName:            true,
 	RotationService_DryRun_FullMethodName:            true,
+	RotationService_DryRunSettings_FullMethodName:    true,
+	RotationService_DescribeTargets_FullMethodName:   true,
 	RotationService_History_FullMethodName:           true,
 	SinkService_TestSink_FullMethodName:              true,
 	SinkService_GetSinks_FullMethodName:              true,

@@ -731,7 +731,10 @@ func (x *DryRunRotationResponse) GetGapMillis() int64 {
 type RotationFinding struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Result        string                 `protobuf:"bytes,1,opt,name=result,proto3" json:"result,omitempty"` // One of: ok, warning, fails, not checked.
-	Text          string                 `protobuf:"bytes,2,opt,name=text,proto3" json:"text,omitempty"`
+	Text          string                 `protobuf:"bytes,2,opt,name=text,proto3" json:"text,omitempty"`     // the whole finding in one line
+	Title         string                 `protobuf:"bytes,3,opt,name=title,proto3" json:"title,omitempty"`   // what was checked or found
+	Detail        string                 `protobuf:"bytes,4,opt,name=detail,proto3" json:"detail,omitempty"` // the cause or the consequence; may be empty
+	Fix           string                 `protobuf:"bytes,5,opt,name=fix,proto3" json:"fix,omitempty"`       // what to do; may be empty
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -778,6 +781,167 @@ func (x *RotationFinding) GetText() string {
 		return x.Text
 	}
 	return ""
+}
+
+func (x *RotationFinding) GetTitle() string {
+	if x != nil {
+		return x.Title
+	}
+	return ""
+}
+
+func (x *RotationFinding) GetDetail() string {
+	if x != nil {
+		return x.Detail
+	}
+	return ""
+}
+
+func (x *RotationFinding) GetFix() string {
+	if x != nil {
+		return x.Fix
+	}
+	return ""
+}
+
+type DescribeTargetsRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DescribeTargetsRequest) Reset() {
+	*x = DescribeTargetsRequest{}
+	mi := &file_hizov1_rotation_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DescribeTargetsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DescribeTargetsRequest) ProtoMessage() {}
+
+func (x *DescribeTargetsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_hizov1_rotation_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DescribeTargetsRequest.ProtoReflect.Descriptor instead.
+func (*DescribeTargetsRequest) Descriptor() ([]byte, []int) {
+	return file_hizov1_rotation_proto_rawDescGZIP(), []int{12}
+}
+
+type DescribeTargetsResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Targets       []*RotationTarget      `protobuf:"bytes,1,rep,name=targets,proto3" json:"targets,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DescribeTargetsResponse) Reset() {
+	*x = DescribeTargetsResponse{}
+	mi := &file_hizov1_rotation_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DescribeTargetsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DescribeTargetsResponse) ProtoMessage() {}
+
+func (x *DescribeTargetsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_hizov1_rotation_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DescribeTargetsResponse.ProtoReflect.Descriptor instead.
+func (*DescribeTargetsResponse) Descriptor() ([]byte, []int) {
+	return file_hizov1_rotation_proto_rawDescGZIP(), []int{13}
+}
+
+func (x *DescribeTargetsResponse) GetTargets() []*RotationTarget {
+	if x != nil {
+		return x.Targets
+	}
+	return nil
+}
+
+type RotationTarget struct {
+	state         protoimpl.MessageState   `protogen:"open.v1"`
+	Kind          string                   `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"` // value for SetRotationRequest.target
+	Title         string                   `protobuf:"bytes,2,opt,name=title,proto3" json:"title,omitempty"`
+	Options       []*RotationTarget_Option `protobuf:"bytes,3,rep,name=options,proto3" json:"options,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RotationTarget) Reset() {
+	*x = RotationTarget{}
+	mi := &file_hizov1_rotation_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RotationTarget) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RotationTarget) ProtoMessage() {}
+
+func (x *RotationTarget) ProtoReflect() protoreflect.Message {
+	mi := &file_hizov1_rotation_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RotationTarget.ProtoReflect.Descriptor instead.
+func (*RotationTarget) Descriptor() ([]byte, []int) {
+	return file_hizov1_rotation_proto_rawDescGZIP(), []int{14}
+}
+
+func (x *RotationTarget) GetKind() string {
+	if x != nil {
+		return x.Kind
+	}
+	return ""
+}
+
+func (x *RotationTarget) GetTitle() string {
+	if x != nil {
+		return x.Title
+	}
+	return ""
+}
+
+func (x *RotationTarget) GetOptions() []*RotationTarget_Option {
+	if x != nil {
+		return x.Options
+	}
+	return nil
 }
 
 type Rotation struct {
@@ -838,7 +1002,7 @@ type Rotation struct {
 
 func (x *Rotation) Reset() {
 	*x = Rotation{}
-	mi := &file_hizov1_rotation_proto_msgTypes[12]
+	mi := &file_hizov1_rotation_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -850,7 +1014,7 @@ func (x *Rotation) String() string {
 func (*Rotation) ProtoMessage() {}
 
 func (x *Rotation) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_rotation_proto_msgTypes[12]
+	mi := &file_hizov1_rotation_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -863,7 +1027,7 @@ func (x *Rotation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rotation.ProtoReflect.Descriptor instead.
 func (*Rotation) Descriptor() ([]byte, []int) {
-	return file_hizov1_rotation_proto_rawDescGZIP(), []int{12}
+	return file_hizov1_rotation_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Rotation) GetVault() string {
@@ -1135,7 +1299,7 @@ type Recipient struct {
 
 func (x *Recipient) Reset() {
 	*x = Recipient{}
-	mi := &file_hizov1_rotation_proto_msgTypes[13]
+	mi := &file_hizov1_rotation_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1147,7 +1311,7 @@ func (x *Recipient) String() string {
 func (*Recipient) ProtoMessage() {}
 
 func (x *Recipient) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_rotation_proto_msgTypes[13]
+	mi := &file_hizov1_rotation_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1160,7 +1324,7 @@ func (x *Recipient) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Recipient.ProtoReflect.Descriptor instead.
 func (*Recipient) Descriptor() ([]byte, []int) {
-	return file_hizov1_rotation_proto_rawDescGZIP(), []int{13}
+	return file_hizov1_rotation_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Recipient) GetPrincipal() string {
@@ -1224,7 +1388,7 @@ type LaggingConsumer struct {
 
 func (x *LaggingConsumer) Reset() {
 	*x = LaggingConsumer{}
-	mi := &file_hizov1_rotation_proto_msgTypes[14]
+	mi := &file_hizov1_rotation_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1236,7 +1400,7 @@ func (x *LaggingConsumer) String() string {
 func (*LaggingConsumer) ProtoMessage() {}
 
 func (x *LaggingConsumer) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_rotation_proto_msgTypes[14]
+	mi := &file_hizov1_rotation_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1249,7 +1413,7 @@ func (x *LaggingConsumer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LaggingConsumer.ProtoReflect.Descriptor instead.
 func (*LaggingConsumer) Descriptor() ([]byte, []int) {
-	return file_hizov1_rotation_proto_rawDescGZIP(), []int{14}
+	return file_hizov1_rotation_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *LaggingConsumer) GetPrincipal() string {
@@ -1289,7 +1453,7 @@ type RotationHistoryResponse struct {
 
 func (x *RotationHistoryResponse) Reset() {
 	*x = RotationHistoryResponse{}
-	mi := &file_hizov1_rotation_proto_msgTypes[15]
+	mi := &file_hizov1_rotation_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1301,7 +1465,7 @@ func (x *RotationHistoryResponse) String() string {
 func (*RotationHistoryResponse) ProtoMessage() {}
 
 func (x *RotationHistoryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_rotation_proto_msgTypes[15]
+	mi := &file_hizov1_rotation_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1314,7 +1478,7 @@ func (x *RotationHistoryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotationHistoryResponse.ProtoReflect.Descriptor instead.
 func (*RotationHistoryResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_rotation_proto_rawDescGZIP(), []int{15}
+	return file_hizov1_rotation_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *RotationHistoryResponse) GetAttempts() []*Attempt {
@@ -1342,7 +1506,7 @@ type Attempt struct {
 
 func (x *Attempt) Reset() {
 	*x = Attempt{}
-	mi := &file_hizov1_rotation_proto_msgTypes[16]
+	mi := &file_hizov1_rotation_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1354,7 +1518,7 @@ func (x *Attempt) String() string {
 func (*Attempt) ProtoMessage() {}
 
 func (x *Attempt) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_rotation_proto_msgTypes[16]
+	mi := &file_hizov1_rotation_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1367,7 +1531,7 @@ func (x *Attempt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Attempt.ProtoReflect.Descriptor instead.
 func (*Attempt) Descriptor() ([]byte, []int) {
-	return file_hizov1_rotation_proto_rawDescGZIP(), []int{16}
+	return file_hizov1_rotation_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Attempt) GetNumber() uint32 {
@@ -1453,7 +1617,7 @@ type FollowRotationResponse_Consumer struct {
 
 func (x *FollowRotationResponse_Consumer) Reset() {
 	*x = FollowRotationResponse_Consumer{}
-	mi := &file_hizov1_rotation_proto_msgTypes[18]
+	mi := &file_hizov1_rotation_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1465,7 +1629,7 @@ func (x *FollowRotationResponse_Consumer) String() string {
 func (*FollowRotationResponse_Consumer) ProtoMessage() {}
 
 func (x *FollowRotationResponse_Consumer) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_rotation_proto_msgTypes[18]
+	mi := &file_hizov1_rotation_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1514,6 +1678,184 @@ func (x *FollowRotationResponse_Consumer) GetStale() bool {
 		return x.Stale
 	}
 	return false
+}
+
+type RotationTarget_Option struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"` // key in SetRotationRequest.options
+	Label string                 `protobuf:"bytes,2,opt,name=label,proto3" json:"label,omitempty"`
+	Help  string                 `protobuf:"bytes,3,opt,name=help,proto3" json:"help,omitempty"`
+	// Empty for one line of text. "secret" is the name of a secret, as VAULT/PATH. One of: number,
+	// multiline, secret.
+	Type          string                   `protobuf:"bytes,4,opt,name=type,proto3" json:"type,omitempty"`
+	DefaultValue  string                   `protobuf:"bytes,5,opt,name=default_value,json=defaultValue,proto3" json:"default_value,omitempty"` // what applies if the option is not set
+	Example       string                   `protobuf:"bytes,6,opt,name=example,proto3" json:"example,omitempty"`
+	Choices       []*RotationTarget_Choice `protobuf:"bytes,7,rep,name=choices,proto3" json:"choices,omitempty"` // if not empty, the only valid values; the first one is recommended
+	Required      bool                     `protobuf:"varint,8,opt,name=required,proto3" json:"required,omitempty"`
+	Advanced      bool                     `protobuf:"varint,9,opt,name=advanced,proto3" json:"advanced,omitempty"` // most rotations do not set the option
+	Mode          string                   `protobuf:"bytes,10,opt,name=mode,proto3" json:"mode,omitempty"`         // if set, the option applies only if the option "mode" has this value
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RotationTarget_Option) Reset() {
+	*x = RotationTarget_Option{}
+	mi := &file_hizov1_rotation_proto_msgTypes[22]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RotationTarget_Option) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RotationTarget_Option) ProtoMessage() {}
+
+func (x *RotationTarget_Option) ProtoReflect() protoreflect.Message {
+	mi := &file_hizov1_rotation_proto_msgTypes[22]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RotationTarget_Option.ProtoReflect.Descriptor instead.
+func (*RotationTarget_Option) Descriptor() ([]byte, []int) {
+	return file_hizov1_rotation_proto_rawDescGZIP(), []int{14, 0}
+}
+
+func (x *RotationTarget_Option) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *RotationTarget_Option) GetLabel() string {
+	if x != nil {
+		return x.Label
+	}
+	return ""
+}
+
+func (x *RotationTarget_Option) GetHelp() string {
+	if x != nil {
+		return x.Help
+	}
+	return ""
+}
+
+func (x *RotationTarget_Option) GetType() string {
+	if x != nil {
+		return x.Type
+	}
+	return ""
+}
+
+func (x *RotationTarget_Option) GetDefaultValue() string {
+	if x != nil {
+		return x.DefaultValue
+	}
+	return ""
+}
+
+func (x *RotationTarget_Option) GetExample() string {
+	if x != nil {
+		return x.Example
+	}
+	return ""
+}
+
+func (x *RotationTarget_Option) GetChoices() []*RotationTarget_Choice {
+	if x != nil {
+		return x.Choices
+	}
+	return nil
+}
+
+func (x *RotationTarget_Option) GetRequired() bool {
+	if x != nil {
+		return x.Required
+	}
+	return false
+}
+
+func (x *RotationTarget_Option) GetAdvanced() bool {
+	if x != nil {
+		return x.Advanced
+	}
+	return false
+}
+
+func (x *RotationTarget_Option) GetMode() string {
+	if x != nil {
+		return x.Mode
+	}
+	return ""
+}
+
+type RotationTarget_Choice struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Value         string                 `protobuf:"bytes,1,opt,name=value,proto3" json:"value,omitempty"`
+	Label         string                 `protobuf:"bytes,2,opt,name=label,proto3" json:"label,omitempty"` // may be empty
+	Help          string                 `protobuf:"bytes,3,opt,name=help,proto3" json:"help,omitempty"`   // may be empty
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RotationTarget_Choice) Reset() {
+	*x = RotationTarget_Choice{}
+	mi := &file_hizov1_rotation_proto_msgTypes[23]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RotationTarget_Choice) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RotationTarget_Choice) ProtoMessage() {}
+
+func (x *RotationTarget_Choice) ProtoReflect() protoreflect.Message {
+	mi := &file_hizov1_rotation_proto_msgTypes[23]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RotationTarget_Choice.ProtoReflect.Descriptor instead.
+func (*RotationTarget_Choice) Descriptor() ([]byte, []int) {
+	return file_hizov1_rotation_proto_rawDescGZIP(), []int{14, 1}
+}
+
+func (x *RotationTarget_Choice) GetValue() string {
+	if x != nil {
+		return x.Value
+	}
+	return ""
+}
+
+func (x *RotationTarget_Choice) GetLabel() string {
+	if x != nil {
+		return x.Label
+	}
+	return ""
+}
+
+func (x *RotationTarget_Choice) GetHelp() string {
+	if x != nil {
+		return x.Help
+	}
+	return ""
 }
 
 var File_hizov1_rotation_proto protoreflect.FileDescriptor
@@ -1582,10 +1924,36 @@ const file_hizov1_rotation_proto_rawDesc = "" +
 	"\x16DryRunRotationResponse\x124\n" +
 	"\bfindings\x18\x01 \x03(\v2\x18.hizo.v1.RotationFindingR\bfindings\x12\x1d\n" +
 	"\n" +
-	"gap_millis\x18\x02 \x01(\x03R\tgapMillis\"=\n" +
+	"gap_millis\x18\x02 \x01(\x03R\tgapMillis\"}\n" +
 	"\x0fRotationFinding\x12\x16\n" +
 	"\x06result\x18\x01 \x01(\tR\x06result\x12\x12\n" +
-	"\x04text\x18\x02 \x01(\tR\x04text\"\xef\t\n" +
+	"\x04text\x18\x02 \x01(\tR\x04text\x12\x14\n" +
+	"\x05title\x18\x03 \x01(\tR\x05title\x12\x16\n" +
+	"\x06detail\x18\x04 \x01(\tR\x06detail\x12\x10\n" +
+	"\x03fix\x18\x05 \x01(\tR\x03fix\"\x18\n" +
+	"\x16DescribeTargetsRequest\"L\n" +
+	"\x17DescribeTargetsResponse\x121\n" +
+	"\atargets\x18\x01 \x03(\v2\x17.hizo.v1.RotationTargetR\atargets\"\xe0\x03\n" +
+	"\x0eRotationTarget\x12\x12\n" +
+	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x14\n" +
+	"\x05title\x18\x02 \x01(\tR\x05title\x128\n" +
+	"\aoptions\x18\x03 \x03(\v2\x1e.hizo.v1.RotationTarget.OptionR\aoptions\x1a\x9f\x02\n" +
+	"\x06Option\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
+	"\x05label\x18\x02 \x01(\tR\x05label\x12\x12\n" +
+	"\x04help\x18\x03 \x01(\tR\x04help\x12\x12\n" +
+	"\x04type\x18\x04 \x01(\tR\x04type\x12#\n" +
+	"\rdefault_value\x18\x05 \x01(\tR\fdefaultValue\x12\x18\n" +
+	"\aexample\x18\x06 \x01(\tR\aexample\x128\n" +
+	"\achoices\x18\a \x03(\v2\x1e.hizo.v1.RotationTarget.ChoiceR\achoices\x12\x1a\n" +
+	"\brequired\x18\b \x01(\bR\brequired\x12\x1a\n" +
+	"\badvanced\x18\t \x01(\bR\badvanced\x12\x12\n" +
+	"\x04mode\x18\n" +
+	" \x01(\tR\x04mode\x1aH\n" +
+	"\x06Choice\x12\x14\n" +
+	"\x05value\x18\x01 \x01(\tR\x05value\x12\x14\n" +
+	"\x05label\x18\x02 \x01(\tR\x05label\x12\x12\n" +
+	"\x04help\x18\x03 \x01(\tR\x04help\"\xef\t\n" +
 	"\bRotation\x12\x14\n" +
 	"\x05vault\x18\x01 \x01(\tR\x05vault\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x12\x16\n" +
@@ -1662,7 +2030,7 @@ const file_hizov1_rotation_proto_rawDesc = "" +
 	"\x06detail\x18\b \x01(\tR\x06detail\x12\x1a\n" +
 	"\bfailures\x18\t \x01(\rR\bfailures\x12\x1c\n" +
 	"\trequested\x18\n" +
-	" \x01(\bR\trequested2\xf0\x05\n" +
+	" \x01(\bR\trequested2\xa0\a\n" +
 	"\x0fRotationService\x125\n" +
 	"\x03Set\x12\x1b.hizo.v1.SetRotationRequest\x1a\x11.hizo.v1.Rotation\x12J\n" +
 	"\x04List\x12\x1d.hizo.v1.ListRotationsRequest\x1a\x1e.hizo.v1.ListRotationsResponse\"\x03\x90\x02\x01\x12:\n" +
@@ -1670,7 +2038,9 @@ const file_hizov1_rotation_proto_rawDesc = "" +
 	"\x06Follow\x12\x18.hizo.v1.RotationRequest\x1a\x1f.hizo.v1.FollowRotationResponse\"\x03\x90\x02\x010\x01\x12@\n" +
 	"\x03Run\x12\x1b.hizo.v1.RunRotationRequest\x1a\x1c.hizo.v1.RunRotationResponse\x12B\n" +
 	"\x05Reset\x12\x1b.hizo.v1.RunRotationRequest\x1a\x1c.hizo.v1.RunRotationResponse\x12H\n" +
-	"\x06DryRun\x12\x18.hizo.v1.RotationRequest\x1a\x1f.hizo.v1.DryRunRotationResponse\"\x03\x90\x02\x01\x124\n" +
+	"\x06DryRun\x12\x18.hizo.v1.RotationRequest\x1a\x1f.hizo.v1.DryRunRotationResponse\"\x03\x90\x02\x01\x12S\n" +
+	"\x0eDryRunSettings\x12\x1b.hizo.v1.SetRotationRequest\x1a\x1f.hizo.v1.DryRunRotationResponse\"\x03\x90\x02\x01\x12Y\n" +
+	"\x0fDescribeTargets\x12\x1f.hizo.v1.DescribeTargetsRequest\x1a .hizo.v1.DescribeTargetsResponse\"\x03\x90\x02\x01\x124\n" +
 	"\x05Pause\x12\x18.hizo.v1.RotationRequest\x1a\x11.hizo.v1.Rotation\x125\n" +
 	"\x06Resume\x12\x18.hizo.v1.RotationRequest\x1a\x11.hizo.v1.Rotation\x12J\n" +
 	"\aHistory\x12\x18.hizo.v1.RotationRequest\x1a .hizo.v1.RotationHistoryResponse\"\x03\x90\x02\x01\x12I\n" +
@@ -1688,7 +2058,7 @@ func file_hizov1_rotation_proto_rawDescGZIP() []byte {
 	return file_hizov1_rotation_proto_rawDescData
 }
 
-var file_hizov1_rotation_proto_msgTypes = make([]protoimpl.MessageInfo, 20)
+var file_hizov1_rotation_proto_msgTypes = make([]protoimpl.MessageInfo, 25)
 var file_hizov1_rotation_proto_goTypes = []any{
 	(*RotationRequest)(nil),                 // 0: hizo.v1.RotationRequest
 	(*RunRotationRequest)(nil),              // 1: hizo.v1.RunRotationRequest
@@ -1702,53 +2072,65 @@ var file_hizov1_rotation_proto_goTypes = []any{
 	(*RunRotationResponse)(nil),             // 9: hizo.v1.RunRotationResponse
 	(*DryRunRotationResponse)(nil),          // 10: hizo.v1.DryRunRotationResponse
 	(*RotationFinding)(nil),                 // 11: hizo.v1.RotationFinding
-	(*Rotation)(nil),                        // 12: hizo.v1.Rotation
-	(*Recipient)(nil),                       // 13: hizo.v1.Recipient
-	(*LaggingConsumer)(nil),                 // 14: hizo.v1.LaggingConsumer
-	(*RotationHistoryResponse)(nil),         // 15: hizo.v1.RotationHistoryResponse
-	(*Attempt)(nil),                         // 16: hizo.v1.Attempt
-	nil,                                     // 17: hizo.v1.SetRotationRequest.OptionsEntry
-	(*FollowRotationResponse_Consumer)(nil), // 18: hizo.v1.FollowRotationResponse.Consumer
-	nil,                                     // 19: hizo.v1.Rotation.OptionsEntry
+	(*DescribeTargetsRequest)(nil),          // 12: hizo.v1.DescribeTargetsRequest
+	(*DescribeTargetsResponse)(nil),         // 13: hizo.v1.DescribeTargetsResponse
+	(*RotationTarget)(nil),                  // 14: hizo.v1.RotationTarget
+	(*Rotation)(nil),                        // 15: hizo.v1.Rotation
+	(*Recipient)(nil),                       // 16: hizo.v1.Recipient
+	(*LaggingConsumer)(nil),                 // 17: hizo.v1.LaggingConsumer
+	(*RotationHistoryResponse)(nil),         // 18: hizo.v1.RotationHistoryResponse
+	(*Attempt)(nil),                         // 19: hizo.v1.Attempt
+	nil,                                     // 20: hizo.v1.SetRotationRequest.OptionsEntry
+	(*FollowRotationResponse_Consumer)(nil), // 21: hizo.v1.FollowRotationResponse.Consumer
+	(*RotationTarget_Option)(nil),           // 22: hizo.v1.RotationTarget.Option
+	(*RotationTarget_Choice)(nil),           // 23: hizo.v1.RotationTarget.Choice
+	nil,                                     // 24: hizo.v1.Rotation.OptionsEntry
 }
 var file_hizov1_rotation_proto_depIdxs = []int32{
-	17, // 0: hizo.v1.SetRotationRequest.options:type_name -> hizo.v1.SetRotationRequest.OptionsEntry
-	12, // 1: hizo.v1.FollowRotationResponse.rotation:type_name -> hizo.v1.Rotation
-	15, // 2: hizo.v1.FollowRotationResponse.history:type_name -> hizo.v1.RotationHistoryResponse
-	18, // 3: hizo.v1.FollowRotationResponse.consumers:type_name -> hizo.v1.FollowRotationResponse.Consumer
-	12, // 4: hizo.v1.ListRotationsResponse.rotations:type_name -> hizo.v1.Rotation
+	20, // 0: hizo.v1.SetRotationRequest.options:type_name -> hizo.v1.SetRotationRequest.OptionsEntry
+	15, // 1: hizo.v1.FollowRotationResponse.rotation:type_name -> hizo.v1.Rotation
+	18, // 2: hizo.v1.FollowRotationResponse.history:type_name -> hizo.v1.RotationHistoryResponse
+	21, // 3: hizo.v1.FollowRotationResponse.consumers:type_name -> hizo.v1.FollowRotationResponse.Consumer
+	15, // 4: hizo.v1.ListRotationsResponse.rotations:type_name -> hizo.v1.Rotation
 	11, // 5: hizo.v1.DryRunRotationResponse.findings:type_name -> hizo.v1.RotationFinding
-	19, // 6: hizo.v1.Rotation.options:type_name -> hizo.v1.Rotation.OptionsEntry
-	13, // 7: hizo.v1.Rotation.recipients:type_name -> hizo.v1.Recipient
-	14, // 8: hizo.v1.Rotation.lagging:type_name -> hizo.v1.LaggingConsumer
-	16, // 9: hizo.v1.RotationHistoryResponse.attempts:type_name -> hizo.v1.Attempt
-	2,  // 10: hizo.v1.RotationService.Set:input_type -> hizo.v1.SetRotationRequest
-	5,  // 11: hizo.v1.RotationService.List:input_type -> hizo.v1.ListRotationsRequest
-	3,  // 12: hizo.v1.RotationService.Get:input_type -> hizo.v1.GetRotationRequest
-	0,  // 13: hizo.v1.RotationService.Follow:input_type -> hizo.v1.RotationRequest
-	1,  // 14: hizo.v1.RotationService.Run:input_type -> hizo.v1.RunRotationRequest
-	1,  // 15: hizo.v1.RotationService.Reset:input_type -> hizo.v1.RunRotationRequest
-	0,  // 16: hizo.v1.RotationService.DryRun:input_type -> hizo.v1.RotationRequest
-	0,  // 17: hizo.v1.RotationService.Pause:input_type -> hizo.v1.RotationRequest
-	0,  // 18: hizo.v1.RotationService.Resume:input_type -> hizo.v1.RotationRequest
-	0,  // 19: hizo.v1.RotationService.History:input_type -> hizo.v1.RotationRequest
-	7,  // 20: hizo.v1.RotationService.Delete:input_type -> hizo.v1.DeleteRotationRequest
-	12, // 21: hizo.v1.RotationService.Set:output_type -> hizo.v1.Rotation
-	6,  // 22: hizo.v1.RotationService.List:output_type -> hizo.v1.ListRotationsResponse
-	12, // 23: hizo.v1.RotationService.Get:output_type -> hizo.v1.Rotation
-	4,  // 24: hizo.v1.RotationService.Follow:output_type -> hizo.v1.FollowRotationResponse
-	9,  // 25: hizo.v1.RotationService.Run:output_type -> hizo.v1.RunRotationResponse
-	9,  // 26: hizo.v1.RotationService.Reset:output_type -> hizo.v1.RunRotationResponse
-	10, // 27: hizo.v1.RotationService.DryRun:output_type -> hizo.v1.DryRunRotationResponse
-	12, // 28: hizo.v1.RotationService.Pause:output_type -> hizo.v1.Rotation
-	12, // 29: hizo.v1.RotationService.Resume:output_type -> hizo.v1.Rotation
-	15, // 30: hizo.v1.RotationService.History:output_type -> hizo.v1.RotationHistoryResponse
-	8,  // 31: hizo.v1.RotationService.Delete:output_type -> hizo.v1.DeleteRotationResponse
-	21, // [21:32] is the sub-list for method output_type
-	10, // [10:21] is the sub-list for method input_type
-	10, // [10:10] is the sub-list for extension type_name
-	10, // [10:10] is the sub-list for extension extendee
-	0,  // [0:10] is the sub-list for field type_name
+	14, // 6: hizo.v1.DescribeTargetsResponse.targets:type_name -> hizo.v1.RotationTarget
+	22, // 7: hizo.v1.RotationTarget.options:type_name -> hizo.v1.RotationTarget.Option
+	24, // 8: hizo.v1.Rotation.options:type_name -> hizo.v1.Rotation.OptionsEntry
+	16, // 9: hizo.v1.Rotation.recipients:type_name -> hizo.v1.Recipient
+	17, // 10: hizo.v1.Rotation.lagging:type_name -> hizo.v1.LaggingConsumer
+	19, // 11: hizo.v1.RotationHistoryResponse.attempts:type_name -> hizo.v1.Attempt
+	23, // 12: hizo.v1.RotationTarget.Option.choices:type_name -> hizo.v1.RotationTarget.Choice
+	2,  // 13: hizo.v1.RotationService.Set:input_type -> hizo.v1.SetRotationRequest
+	5,  // 14: hizo.v1.RotationService.List:input_type -> hizo.v1.ListRotationsRequest
+	3,  // 15: hizo.v1.RotationService.Get:input_type -> hizo.v1.GetRotationRequest
+	0,  // 16: hizo.v1.RotationService.Follow:input_type -> hizo.v1.RotationRequest
+	1,  // 17: hizo.v1.RotationService.Run:input_type -> hizo.v1.RunRotationRequest
+	1,  // 18: hizo.v1.RotationService.Reset:input_type -> hizo.v1.RunRotationRequest
+	0,  // 19: hizo.v1.RotationService.DryRun:input_type -> hizo.v1.RotationRequest
+	2,  // 20: hizo.v1.RotationService.DryRunSettings:input_type -> hizo.v1.SetRotationRequest
+	12, // 21: hizo.v1.RotationService.DescribeTargets:input_type -> hizo.v1.DescribeTargetsRequest
+	0,  // 22: hizo.v1.RotationService.Pause:input_type -> hizo.v1.RotationRequest
+	0,  // 23: hizo.v1.RotationService.Resume:input_type -> hizo.v1.RotationRequest
+	0,  // 24: hizo.v1.RotationService.History:input_type -> hizo.v1.RotationRequest
+	7,  // 25: hizo.v1.RotationService.Delete:input_type -> hizo.v1.DeleteRotationRequest
+	15, // 26: hizo.v1.RotationService.Set:output_type -> hizo.v1.Rotation
+	6,  // 27: hizo.v1.RotationService.List:output_type -> hizo.v1.ListRotationsResponse
+	15, // 28: hizo.v1.RotationService.Get:output_type -> hizo.v1.Rotation
+	4,  // 29: hizo.v1.RotationService.Follow:output_type -> hizo.v1.FollowRotationResponse
+	9,  // 30: hizo.v1.RotationService.Run:output_type -> hizo.v1.RunRotationResponse
+	9,  // 31: hizo.v1.RotationService.Reset:output_type -> hizo.v1.RunRotationResponse
+	10, // 32: hizo.v1.RotationService.DryRun:output_type -> hizo.v1.DryRunRotationResponse
+	10, // 33: hizo.v1.RotationService.DryRunSettings:output_type -> hizo.v1.DryRunRotationResponse
+	13, // 34: hizo.v1.RotationService.DescribeTargets:output_type -> hizo.v1.DescribeTargetsResponse
+	15, // 35: hizo.v1.RotationService.Pause:output_type -> hizo.v1.Rotation
+	15, // 36: hizo.v1.RotationService.Resume:output_type -> hizo.v1.Rotation
+	18, // 37: hizo.v1.RotationService.History:output_type -> hizo.v1.RotationHistoryResponse
+	8,  // 38: hizo.v1.RotationService.Delete:output_type -> hizo.v1.DeleteRotationResponse
+	26, // [26:39] is the sub-list for method output_type
+	13, // [13:26] is the sub-list for method input_type
+	13, // [13:13] is the sub-list for extension type_name
+	13, // [13:13] is the sub-list for extension extendee
+	0,  // [0:13] is the sub-list for field type_name
 }
 
 func init() { file_hizov1_rotation_proto_init() }
@@ -1764,7 +2146,7 @@ func file_hizov1_rotation_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_hizov1_rotation_proto_rawDesc), len(file_hizov1_rotation_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   20,
+			NumMessages:   25,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -22,17 +22,19 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	RotationService_Set_FullMethodName     = "/hizo.v1.RotationService/Set"
-	RotationService_List_FullMethodName    = "/hizo.v1.RotationService/List"
-	RotationService_Get_FullMethodName     = "/hizo.v1.RotationService/Get"
-	RotationService_Follow_FullMethodName  = "/hizo.v1.RotationService/Follow"
-	RotationService_Run_FullMethodName     = "/hizo.v1.RotationService/Run"
-	RotationService_Reset_FullMethodName   = "/hizo.v1.RotationService/Reset"
-	RotationService_DryRun_FullMethodName  = "/hizo.v1.RotationService/DryRun"
-	RotationService_Pause_FullMethodName   = "/hizo.v1.RotationService/Pause"
-	RotationService_Resume_FullMethodName  = "/hizo.v1.RotationService/Resume"
-	RotationService_History_FullMethodName = "/hizo.v1.RotationService/History"
-	RotationService_Delete_FullMethodName  = "/hizo.v1.RotationService/Delete"
+	RotationService_Set_FullMethodName             = "/hizo.v1.RotationService/Set"
+	RotationService_List_FullMethodName            = "/hizo.v1.RotationService/List"
+	RotationService_Get_FullMethodName             = "/hizo.v1.RotationService/Get"
+	RotationService_Follow_FullMethodName          = "/hizo.v1.RotationService/Follow"
+	RotationService_Run_FullMethodName             = "/hizo.v1.RotationService/Run"
+	RotationService_Reset_FullMethodName           = "/hizo.v1.RotationService/Reset"
+	RotationService_DryRun_FullMethodName          = "/hizo.v1.RotationService/DryRun"
+	RotationService_DryRunSettings_FullMethodName  = "/hizo.v1.RotationService/DryRunSettings"
+	RotationService_DescribeTargets_FullMethodName = "/hizo.v1.RotationService/DescribeTargets"
+	RotationService_Pause_FullMethodName           = "/hizo.v1.RotationService/Pause"
+	RotationService_Resume_FullMethodName          = "/hizo.v1.RotationService/Resume"
+	RotationService_History_FullMethodName         = "/hizo.v1.RotationService/History"
+	RotationService_Delete_FullMethodName          = "/hizo.v1.RotationService/Delete"
 )
 
 // RotationServiceClient is the client API for RotationService service.
@@ -59,6 +61,11 @@ type RotationServiceClient interface {
 	// DryRun checks the prerequisites of a rotation without changing the target server. It takes at
 	// most 25 seconds.
 	DryRun(ctx context.Context, in *RotationRequest, opts ...grpc.CallOption) (*DryRunRotationResponse, error)
+	// DryRunSettings is like DryRun, for settings that are not stored. It sends credentials to the
+	// servers that the request names, so it is authorized and audited like Set.
+	DryRunSettings(ctx context.Context, in *SetRotationRequest, opts ...grpc.CallOption) (*DryRunRotationResponse, error)
+	// DescribeTargets returns the kinds of rotation target and their options.
+	DescribeTargets(ctx context.Context, in *DescribeTargetsRequest, opts ...grpc.CallOption) (*DescribeTargetsResponse, error)
 	// Pause prevents new rotations of the secret from starting, until Resume is called.
 	Pause(ctx context.Context, in *RotationRequest, opts ...grpc.CallOption) (*Rotation, error)
 	// Resume resumes a paused rotation schedule.
@@ -157,6 +164,26 @@ func (c *rotationServiceClient) DryRun(ctx context.Context, in *RotationRequest,
 	return out, nil
 }
 
+func (c *rotationServiceClient) DryRunSettings(ctx context.Context, in *SetRotationRequest, opts ...grpc.CallOption) (*DryRunRotationResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(DryRunRotationResponse)
+	err := c.cc.Invoke(ctx, RotationService_DryRunSettings_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *rotationServiceClient) DescribeTargets(ctx context.Context, in *DescribeTargetsRequest, opts ...grpc.CallOption) (*DescribeTargetsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(DescribeTargetsResponse)
+	err := c.cc.Invoke(ctx, RotationService_DescribeTargets_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *rotationServiceClient) Pause(ctx context.Context, in *RotationRequest, opts ...grpc.CallOption) (*Rotation, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(Rotation)
@@ -221,6 +248,11 @@ type RotationServiceServer interface {
 	// DryRun checks the prerequisites of a rotation without changing the target server. It takes at
 	// most 25 seconds.
 	DryRun(context.Context, *RotationRequest) (*DryRunRotationResponse, error)
+	// DryRunSettings is like DryRun, for settings that are not stored. It sends credentials to the
+	// servers that the request names, so it is authorized and audited like Set.
+	DryRunSettings(context.Context, *SetRotationRequest) (*DryRunRotationResponse, error)
+	// DescribeTargets returns the kinds of rotation target and their options.
+	DescribeTargets(context.Context, *DescribeTargetsRequest) (*DescribeTargetsResponse, error)
 	// Pause prevents new rotations of the secret from starting, until Resume is called.
 	Pause(context.Context, *RotationRequest) (*Rotation, error)
 	// Resume resumes a paused rotation schedule.
@@ -260,6 +292,12 @@ func (UnimplementedRotationServiceServer) Reset(context.Context, *RunRotationReq
 }
 func (UnimplementedRotationServiceServer) DryRun(context.Context, *RotationRequest) (*DryRunRotationResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method DryRun not implemented")
+}
+func (UnimplementedRotationServiceServer) DryRunSettings(context.Context, *SetRotationRequest) (*DryRunRotationResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method DryRunSettings not implemented")
+}
+func (UnimplementedRotationServiceServer) DescribeTargets(context.Context, *DescribeTargetsRequest) (*DescribeTargetsResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method DescribeTargets not implemented")
 }
 func (UnimplementedRotationServiceServer) Pause(context.Context, *RotationRequest) (*Rotation, error) {
 	return nil, status.Error(codes.Unimplemented, "method Pause not implemented")
@@ -413,6 +451,42 @@ func _RotationService_DryRun_Handler(srv interface{}, ctx context.Context, dec f
 	return interceptor(ctx, in, info, handler)
 }
 
+func _RotationService_DryRunSettings_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(SetRotationRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(RotationServiceServer).DryRunSettings(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: RotationService_DryRunSettings_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(RotationServiceServer).DryRunSettings(ctx, req.(*SetRotationRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _RotationService_DescribeTargets_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(DescribeTargetsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(RotationServiceServer).DescribeTargets(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: RotationService_DescribeTargets_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(RotationServiceServer).DescribeTargets(ctx, req.(*DescribeTargetsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _RotationService_Pause_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(RotationRequest)
 	if err := dec(in); err != nil {
@@ -515,6 +589,14 @@ var RotationService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "DryRun",
 			Handler:    _RotationService_DryRun_Handler,
+		},
+		{
+			MethodName: "DryRunSettings",
+			Handler:    _RotationService_DryRunSettings_Handler,
+		},
+		{
+			MethodName: "DescribeTargets",
+			Handler:    _RotationService_DescribeTargets_Handler,
 		},
 		{
 			MethodName: "Pause",

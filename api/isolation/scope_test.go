@@ -133,6 +133,7 @@ func TestAuditorsReadAllMetadata(t *testing.T) {
 		"KeyService/KeyHolderShares":      "returns encrypted key shares",
 		"PipelineService/GetPipelineKey":  "returns the key that is needed to supply values to a pipeline",
 		"RotationService/DryRun":          "contacts a server",
+		"RotationService/DryRunSettings":  "contacts a server",
 		"IssuerService/TestBinding":       "contacts a server",
 		"ClusterService/Attest":           "challenges a node's TPM",
 		"UpstreamService/AwaitUpstream":   "describes the caller's own job",

@@ -20,6 +20,7 @@ var waitingRows = []row{
 	{method: "LeaseService/PutRole", request: `vault:"$v" name:"other" ` + leaseRole},
 	{method: "LeaseService/Renew", request: `id:"$lease"`, by: job},
 	{method: "RotationService/DryRun", request: `vault:"$v" path:"key"`},
+	{method: "RotationService/DryRunSettings", request: `vault:"$v" path:"key" ` + rotation},
 	{method: "RotationService/Set", request: `vault:"$v" path:"key" ` + rotation}, // waits only for DNS
 }
 

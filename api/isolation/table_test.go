@@ -93,6 +93,8 @@ var vaultRows = []row{
 
 	{method: "RotationService/Set", request: `vault:"$v" path:"tmp" ` + rotation},
 	{method: "RotationService/DryRun", request: `vault:"$v" path:"key"`},
+	{method: "RotationService/DryRunSettings", request: `vault:"$v" path:"key" ` + rotation},
+	{method: "RotationService/DescribeTargets", auditor: true},
 	{method: "RotationService/Run", request: `vault:"$v" path:"key"`},
 	{method: "RotationService/Reset", request: `vault:"$v" path:"tmp"`},
 	{method: "RotationService/Pause", request: `vault:"$v" path:"tmp"`},
@@ -107,6 +109,7 @@ var vaultRows = []row{
 	{method: "SecretService/Purge", request: `vault:"$v" path:"tmp"`},
 
 	{method: "LeaseService/PutRole", request: `vault:"$v" name:"tmp" ` + leaseRole},
+	{method: "LeaseService/ListRoles", auditor: true},
 	{method: "LeaseService/ListRoles", request: `vault:"$v" after:"$v/a"`, auditor: true},
 	{method: "LeaseService/GetRole", request: `vault:"$v" name:"db"`, auditor: true},
 	{method: "LeaseService/Issue", request: `vault:"$v" role:"db" ` + execution, by: job, keep: "lease=lease.id"},

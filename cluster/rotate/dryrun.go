@@ -28,10 +28,10 @@ func (e *Engine) requestRunner(n cluster.Leader) *runner {
 	return &runner{Engine: e, Term: cluster.NewTerm(n, 0, time.Now)}
 }
 
-// DryRun checks a stored rotation without changing anything on the target server. The caller must
-// have authorized the request. Each secret value that DryRun reads is audited. Problems that would
-// block the rotation are returned in the report, not as an error. An error means that the cluster
-// itself failed.
+// DryRun checks a rotation without changing anything on the target server. The rotation need not be
+// stored, but must have a valid MAC. The caller must have authorized the request. Each secret value
+// that DryRun reads is audited. Problems that would block the rotation are returned in the report,
+// not as an error. An error means that the cluster itself failed.
 func (e *Engine) DryRun(ctx context.Context, n cluster.Leader, r fsm.Rotation) (target.Report, error) {
 	found, err := e.requestRunner(n).dryRun(ctx, &r)
 	add := func(result target.Result, text string) {
@@ -61,6 +61,7 @@ func (e *Engine) DryRun(ctx context.Context, n cluster.Leader, r fsm.Rotation) (
 	}
 	for i := range found.Findings {
 		found.Findings[i].Text = truncate(found.Findings[i].Text, fsm.MaxRotationText)
+		found.Findings[i].Expected = truncate(found.Findings[i].Expected, fsm.MaxRotationText)
 	}
 	return found, nil
 }
@@ -106,6 +107,17 @@ func (t *runner) dryRun(ctx context.Context, r *fsm.Rotation) (none target.Repor
 		found.Gap += gapRecords * record
 	}
 	return found, nil
+}
+
+// Describe returns the descriptions of the targets that have one, keyed by their kind.
+func (e *Engine) Describe() map[string]target.Description {
+	all := map[string]target.Description{}
+	for kind, t := range e.cfg.Targets {
+		if d, ok := t.(target.Describer); ok {
+			all[kind] = d.Describe()
+		}
+	}
+	return all
 }
 
 // Complete fills in default options for a rotation that a user is configuring, and returns the

@@ -75,13 +75,6 @@ type Report struct {
 	Gap time.Duration
 }
 
-// Finding is the result of one check of a dry run. Text must not contain a secret or any text that
-// a server sent.
-type Finding struct {
-	Result Result
-	Text   string
-}
-
 // Result is the outcome of one check, and says how it would affect the next rotation.
 type Result string
 
@@ -97,7 +90,7 @@ const (
 
 // Add appends a finding.
 func (r *Report) Add(result Result, format string, args ...any) {
-	r.Findings = append(r.Findings, Finding{result, fmt.Sprintf(format, args...)})
+	r.Findings = append(r.Findings, Finding{Result: result, Text: fmt.Sprintf(format, args...)})
 }
 
 // Check adds a finding: a failure if err is not nil, and otherwise a success with the formatted
@@ -107,7 +100,7 @@ func (r *Report) Check(err error, format string, args ...any) bool {
 	case err == nil:
 		r.Add(Passed, format, args...)
 	case ok:
-		r.Add(Failed, "%s", known.Message)
+		r.Findings = append(r.Findings, Finding{Result: Failed, Text: known.Message, Expected: fmt.Sprintf(format, args...)})
 	default:
 		r.Add(Failed, "could not show that "+format, args...)
 	}

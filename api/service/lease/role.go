@@ -182,17 +182,21 @@ func leaseRoleToProto(store *fsm.Store, r fsm.LeaseRole) *hizov1.LeaseRole {
 	}
 }
 
-// ListRoles lists the lease roles of a vault.
+// ListRoles lists the lease roles of a vault, or of all vaults of the caller.
 func (s *Service) ListRoles(
 	ctx context.Context, req *hizov1.ListLeaseRolesRequest,
 ) (*hizov1.ListLeaseRolesResponse, error) {
-	if _, err := name.Vault(req.GetVault()); err != nil {
+	t, err := request.OnVaults(policy.LeaseRoleList, req.GetVault())
+	if err != nil {
 		return nil, err
 	}
-	t := gate.OnVault(policy.LeaseRoleList, req.GetVault())
 	return gate.Read(ctx, s.gate, &gate.Call{Subjects: []gate.Subject{t}},
 		func(res *gate.Result) (*hizov1.ListLeaseRolesResponse, error) {
-			roles := res.Store.LeaseRolesAfter(req.GetVault(), req.GetAfter())
+			vaults, err := res.Vaults(policy.LeaseRoleList, req.GetVault())
+			if err != nil {
+				return nil, err
+			}
+			roles := gate.InVaults(vaults, req.GetAfter(), res.Store.LeaseRolesAfter)
 			items, next := request.FillPage(s.limits.NewPage(s.limits.ListPage), roles,
 				func(r fsm.LeaseRole) *hizov1.LeaseRole { return leaseRoleToProto(res.Store, r) })
 			return &hizov1.ListLeaseRolesResponse{Roles: items, Next: next}, nil

@@ -3,6 +3,7 @@ package rotation
 import (
 	"context"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/hizo/hizo/api/apierror"
@@ -32,24 +33,69 @@ func (s *Service) DryRun(ctx context.Context, req *hizov1.RotationRequest) (*hiz
 			case s.engine == nil:
 				return nil, errNoTargets()
 			}
-			if err := request.WaitForServer(ctx, res.Account); err != nil {
-				return nil, err
-			}
-			slot, err := s.probes.Acquire(ctx, res.Account, 1)
-			if err != nil {
-				return nil, err
-			}
-			defer slot.Release()
-			found, err := s.engine.DryRun(ctx, s.node, r)
-			out := &hizov1.DryRunRotationResponse{GapMillis: (found.Gap + time.Millisecond - 1).Milliseconds()}
-			for _, f := range found.Findings {
-				out.Findings = append(out.Findings, &hizov1.RotationFinding{Result: string(f.Result), Text: f.Text})
-			}
+			found, err := s.probe(ctx, res, r)
 			if err == nil {
 				err = s.recordDryRun(ctx, &r, found)
 			}
-			return out, err
+			return reportToProto(found), err
 		})
+}
+
+// maxDestinationsText is the maximum length of the list of servers in an audit record, in bytes.
+const maxDestinationsText = 512
+
+// DryRunSettings checks settings without storing them. It sends credentials to servers of the
+// caller's choice, so it is authorized, validated and audited like Set.
+func (s *Service) DryRunSettings(
+	ctx context.Context, req *hizov1.SetRotationRequest,
+) (*hizov1.DryRunRotationResponse, error) {
+	const detail = "dry run: nothing is stored"
+	var (
+		r    fsm.Rotation
+		call *gate.Call
+	)
+	call, err := s.settingsCall(ctx, req, func(set *fsm.RotationSet) fsm.Body {
+		r = set.Rotation
+		// The settings are not stored, so only the audit record can say where the credentials went.
+		if to := s.engine.Destinations(r.Target, r.Options.Map()); len(to) > 0 {
+			call.Detail = detail + "; contacts " + request.Truncate(strings.Join(to, ", "), maxDestinationsText)
+		}
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	call.Detail = detail
+	return gate.Read(ctx, s.gate, call, func(res *gate.Result) (*hizov1.DryRunRotationResponse, error) {
+		if stored, ok := res.Store.Rotation(r.Vault, r.Path); ok {
+			r.Number, r.Attempt = stored.Number, stored.Attempt // for the warning about a rotation in progress
+		}
+		found, err := s.probe(ctx, res, r)
+		return reportToProto(found), err
+	})
+}
+
+// probe runs the dry run of an authorized call, within the limits for calls to other servers.
+func (s *Service) probe(ctx context.Context, res *gate.Result, r fsm.Rotation) (target.Report, error) {
+	if err := request.WaitForServer(ctx, res.Account); err != nil {
+		return target.Report{}, err
+	}
+	slot, err := s.probes.Acquire(ctx, res.Account, 1)
+	if err != nil {
+		return target.Report{}, err
+	}
+	defer slot.Release()
+	return s.engine.DryRun(ctx, s.node, r)
+}
+
+func reportToProto(found target.Report) *hizov1.DryRunRotationResponse {
+	out := &hizov1.DryRunRotationResponse{GapMillis: (found.Gap + time.Millisecond - 1).Milliseconds()}
+	for _, f := range found.Findings {
+		finding := &hizov1.RotationFinding{Result: string(f.Result), Text: f.Text}
+		finding.Title, finding.Detail, finding.Fix = f.Explain()
+		out.Findings = append(out.Findings, finding)
+	}
+	return out
 }
 
 // recordDryRun stores the first failure of a dry run, or clears the stored failure if the dry run

@@ -42,6 +42,8 @@ type Engine interface {
 	// HoldsOneValue reports whether setting a new value at the target invalidates the old value.
 	// The result is stored in r.OneValue.
 	HoldsOneValue(r fsm.Rotation) bool
+	// Describe returns the description of each kind of target.
+	Describe() map[string]rotation.Description
 	// DryRun checks a rotation without changing anything.
 	DryRun(ctx context.Context, n cluster.Leader, r fsm.Rotation) (rotation.Report, error)
 }
@@ -91,6 +93,23 @@ const (
 
 // Set creates or updates the rotation of a secret.
 func (s *Service) Set(ctx context.Context, req *hizov1.SetRotationRequest) (*hizov1.Rotation, error) {
+	call, err := s.settingsCall(ctx, req, func(set *fsm.RotationSet) fsm.Body { return set })
+	if err != nil {
+		return nil, err
+	}
+	call.Mutation = req
+	res, err := s.gate.Do(ctx, call)
+	if err != nil {
+		return nil, err
+	}
+	return s.loadRotation(ctx, res, req.GetVault(), req.GetPath())
+}
+
+// settingsCall returns a call that authorizes and validates the settings in req. If they are
+// accepted, it passes the command that would store them to `accept`, and commits what that returns.
+func (s *Service) settingsCall(
+	ctx context.Context, req *hizov1.SetRotationRequest, accept func(*fsm.RotationSet) fsm.Body,
+) (*gate.Call, error) {
 	t, err := request.OnSecret(policy.RotationSet, req.GetVault(), req.GetPath())
 	if err != nil {
 		return nil, err
@@ -106,8 +125,7 @@ func (s *Service) Set(ctx context.Context, req *hizov1.SetRotationRequest) (*hiz
 		settings *hizov1.SetRotationRequest // req, completed with the stored settings
 		base     []byte                     // MAC of those stored settings
 	)
-	res, err := s.gate.Do(ctx, &gate.Call{
-		Mutation: req,
+	return &gate.Call{
 		Prepare: func(a *gate.Attempt) (err error) {
 			settings, base = req, nil
 			// Stored settings must not influence what an unauthorized caller is told.
@@ -120,51 +138,55 @@ func (s *Service) Set(ctx context.Context, req *hizov1.SetRotationRequest) (*hiz
 			return err
 		},
 		Body: func(a *gate.Attempt) (fsm.Body, error) {
-			req := settings
-			if _, ok := a.Store.Vault(req.GetVault()); !ok {
-				return nil, apierror.NotFound("vault %s not found: create it with `hizo vault create`",
-					req.GetVault())
-			}
-			if req.GetTarget() == "" || req.GetEverySeconds() == 0 && req.GetCron() == "" {
-				return nil, apierror.Invalid("request", "a rotation needs a target and a schedule: "+
-					"pass --target, and --every 24h or --cron \"0 3 * * *\"")
-			}
-			if err := grant.CheckRevealable(a, req.GetTarget(), a.Subjects...); err != nil {
-				return nil, err
-			}
-			if s.engine == nil {
-				return nil, errNoTargets()
-			}
-			needed := s.engine.Destinations(req.GetTarget(), req.GetOptions())
-			if err := grant.CheckAllowlist(ctx, a, req.GetVault(), needed...); err != nil {
-				return nil, err
-			}
-			// Check the options only after authorization, because the error messages reveal this
-			// node's configuration.
-			r, err := s.parseRotation(ctx, req)
+			r, err := s.buildRotation(ctx, a, settings)
 			if err != nil {
 				return nil, err
 			}
-			next, ok := r.schedule.Next(time.UnixMilli(a.Now))
-			if !ok {
-				return nil, apierror.Invalid("cron", "the schedule has no next run")
-			}
-			if err := s.checkTotalSize(a.Store, &r.Rotation); err != nil {
-				return nil, err
-			}
-			if err := checkActiveAttempt(a, &r.Rotation); err != nil {
-				return nil, err
-			}
-			body := r.Rotation
-			body.NextRun, body.By = next.UnixMilli(), a.Caller.Name
-			body.MAC, err = a.MAC(body)
-			return &fsm.RotationSet{Rotation: body, Base: base}, err
+			return accept(&fsm.RotationSet{Rotation: *r, Base: base}), nil
 		},
-	})
+	}, nil
+}
+
+// buildRotation checks complete settings for an authorized caller, and returns them with their MAC.
+func (s *Service) buildRotation(
+	ctx context.Context, a *gate.Attempt, req *hizov1.SetRotationRequest,
+) (*fsm.Rotation, error) {
+	if _, ok := a.Store.Vault(req.GetVault()); !ok {
+		return nil, apierror.NotFound("vault %s not found: create it with `hizo vault create`", req.GetVault())
+	}
+	if req.GetTarget() == "" || req.GetEverySeconds() == 0 && req.GetCron() == "" {
+		return nil, apierror.Invalid("request", "a rotation needs a target and a schedule: "+
+			"pass --target, and --every 24h or --cron \"0 3 * * *\"")
+	}
+	if err := grant.CheckRevealable(a, req.GetTarget(), a.Subjects...); err != nil {
+		return nil, err
+	}
+	if s.engine == nil {
+		return nil, errNoTargets()
+	}
+	needed := s.engine.Destinations(req.GetTarget(), req.GetOptions())
+	if err := grant.CheckAllowlist(ctx, a, req.GetVault(), needed...); err != nil {
+		return nil, err
+	}
+	// Check the options only after authorization, because the error messages reveal this node's
+	// configuration.
+	r, err := s.parseRotation(ctx, req)
 	if err != nil {
 		return nil, err
 	}
-	return s.loadRotation(ctx, res, req.GetVault(), req.GetPath())
+	next, ok := r.schedule.Next(time.UnixMilli(a.Now))
+	if !ok {
+		return nil, apierror.Invalid("cron", "the schedule has no next run")
+	}
+	if err := s.checkTotalSize(a.Store, &r.Rotation); err != nil {
+		return nil, err
+	}
+	if err := checkActiveAttempt(a, &r.Rotation); err != nil {
+		return nil, err
+	}
+	r.NextRun, r.By = next.UnixMilli(), a.Caller.Name
+	r.MAC, err = a.MAC(r.Rotation)
+	return &r.Rotation, err
 }
 
 // checkActiveAttempt rejects changes to the target, the mode or the field names while a rotation

@@ -76,13 +76,8 @@ func parseDescription(text string) (*description, error) {
 	if !strings.Contains(text, ":") {
 		file, err := shippedDescriptions.ReadFile("descriptions/" + text + ".yaml")
 		if err != nil {
-			files, _ := shippedDescriptions.ReadDir("descriptions") // reading an embedded directory cannot fail
-			var names []string
-			for _, f := range files {
-				names = append(names, strings.TrimSuffix(f.Name(), ".yaml"))
-			}
 			return nil, fmt.Errorf("name one of %s, or give a file of your own: description=@FILE",
-				strings.Join(names, ", "))
+				strings.Join(shippedNames(), ", "))
 		}
 		text = string(file)
 	}

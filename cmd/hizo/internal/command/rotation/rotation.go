@@ -51,6 +51,7 @@ type setCmd struct {
 	Wait     bool         `name:"wait-for-consumers" help:"Keep the old value until all consumers use the new one, or until the deadline. Turn it off with --wait-for-consumers=false."`
 	Deadline cli.Duration `placeholder:"24h" help:"Maximum time that the old value stays valid. Applies only with --wait-for-consumers."`
 	Revoke   bool         `name:"revoke-issued" help:"When the old value expires, also revoke the leases that were created with it, and the tokens of consumers that still use it."`
+	DryRun   bool         `help:"Check the settings against the server, without storing them."`
 }
 
 // settingOfFlag maps the flags of setCmd to entries of the request's update mask.
@@ -80,13 +81,18 @@ func (c *setCmd) Run(s *cli.Session, cl *client.Client, line *kong.Context) erro
 	if len(mask) == 0 {
 		return errors.New("no setting is given: a new rotation needs --target, and --every 24h or --cron \"0 3 * * *\"")
 	}
-	resp, err := cl.Rotations().Set(s.Ctx, &hizov1.SetRotationRequest{
+	req := &hizov1.SetRotationRequest{
 		Vault: c.Secret.Vault, Path: c.Secret.Path, Target: c.Target, Options: options, EverySeconds: c.Every.Seconds(),
 		Cron: c.Cron,
 		Zone: c.TZ, Window: c.Window, GraceSeconds: c.Grace.Seconds(), WaitForConsumers: c.Wait,
 		DeadlineSeconds: c.Deadline.Seconds(),
 		RevokeIssued:    c.Revoke, UpdateMask: mask,
-	})
+	}
+	if c.DryRun {
+		found, err := cl.Rotations().DryRunSettings(s.Ctx, req)
+		return showFindings(s, found, err, fmt.Sprintf("a rotation of %s with these settings would fail", c.Secret))
+	}
+	resp, err := cl.Rotations().Set(s.Ctx, req)
 	if err := showRotation(s, resp, err); err != nil {
 		return err
 	}

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"iter"
-	"strings"
 	"time"
 
 	"github.com/hizo/hizo/api/client"
@@ -81,11 +80,11 @@ func (c *runCmd) Run(s *cli.Session, cl *client.Client) error {
 // revocation says what a finished rotation did to the old value. It returns false if the value must
 // still be revoked at a server.
 func revocation(r *hizov1.Rotation) (string, bool) {
-	switch actions := r.GetOptions()["actions"]; {
+	switch {
 	case r.GetTarget() == "generated":
 		return "Hizo no longer serves the old value, but the target has no server to revoke it at: " +
 			"a service that checks it accepts it until that service loads the new one", true
-	case r.GetTarget() == "webhook" && strings.Trim(actions, ", ") != "" && !strings.Contains(actions, "retire"):
+	case !r.RevokesOldValue():
 		return "the new value is current, but the old one was not revoked, because option actions has no retire: " +
 			"revoke it at the service", false
 	case r.GetTarget() == "webhook", r.GetTarget() == "command":

@@ -13,11 +13,17 @@ type testCmd struct{ rotationOf }
 
 func (c *testCmd) Run(s *cli.Session, cl *client.Client) error {
 	found, err := cl.Rotations().DryRun(s.Ctx, c.request())
+	return showFindings(s, found, err, fmt.Sprintf("the next rotation of %s would fail", c.Secret))
+}
+
+// showFindings prints the result of a dry run. If a check failed, it returns an error with the text
+// `failure`.
+func showFindings(s *cli.Session, found *hizov1.DryRunRotationResponse, err error, failure string) error {
 	t := cli.Table{Head: []string{"RESULT", "CHECK"}, Rows: findingRows(found)}
 	if err := s.ShowResult(found, err, t); err != nil || !wouldFail(found) {
 		return err
 	}
-	return &cli.RotationFailedError{Text: fmt.Sprintf("the next rotation of %s would fail", c.Secret)}
+	return &cli.RotationFailedError{Text: failure}
 }
 
 // dryRun tests a rotation whose settings have just been saved, and prints any problems on standard
