@@ -84,6 +84,11 @@ func TestTargetsGetOnlyWhatTheCallerMayReveal(t *testing.T) {
 			t.Errorf("%s: %v", what, err)
 		}
 	}
+	// A dry run stores no settings, so its audit record names the server.
+	records := must(c.Engineer.Audit().Search(ctx, &hizov1.SearchRequest{Resource: "ml/earlier"}))
+	if !strings.Contains(records.String(), "dry run: nothing is stored; contacts 127.0.0.1:1") {
+		t.Errorf("the dry run is audited as %v", records)
+	}
 	if n := denialRecords(t, c, "user/alice"); n < len(rejected) {
 		t.Errorf("%d denials are audited", n)
 	}

@@ -118,9 +118,14 @@ func netOptions(text string) map[string]string {
 
 func (n *netTeams) setRotation(who *apitest.Session, secret, kind, options string) error {
 	vault, path, _ := strings.Cut(secret, "/")
-	return errorOf(who.Rotations().Set(n.ctx, &hizov1.SetRotationRequest{
+	req := &hizov1.SetRotationRequest{
 		Vault: vault, Path: path, Target: kind, EverySeconds: 3600, Options: netOptions(options),
-	}))
+	}
+	err := errorOf(who.Rotations().Set(n.ctx, req))
+	if err != nil { // a dry run of the same settings must not get further
+		n.fails(errorOf(who.Rotations().DryRunSettings(n.ctx, req)), apitest.Reason(err))
+	}
+	return err
 }
 
 func (n *netTeams) putRole(who *apitest.Session, role, kind, admin, options string) error {
