@@ -58,6 +58,9 @@ func TestTargetsDescribeTheirOptions(t *testing.T) {
 					values = append(values, c.Value)
 				}
 			}
+			if o.Name == "actions" { // a list of choices, which is described as text
+				values = strings.Split(o.Default, ",")
+			}
 			slices.Sort(values)
 			if want := listed(o.Name, "option "+o.Name+`: "?" is none of `); !slices.Equal(values, want) {
 				t.Errorf("%s describes the choices of %s as %q, and accepts %q", kind, o.Name, values, want)
