@@ -50,8 +50,8 @@ var rotationsPages = []pageCase{
 // rotationsFields holds the rules for the fields of this area in TestPastedValuesAreNotStored.
 var rotationsFields = pasteRules{
 	stored: []string{"/rotations/configure option.field"},
-	valid: map[string]string{"/rotations/configure name": "ml/db", "/rotations/configure option.length": "32", "/rotations/configure zone": "UTC",
-		"/rotations/configure window": "02:00-05:00",
+	valid: map[string]string{
+		"/rotations/configure name": "ml/db", "option.length": "32", "zone": "UTC", "window": "02:00-05:00",
 	},
 }
 
@@ -60,10 +60,11 @@ func TestRotationSettings(t *testing.T) {
 	s := startTeams(t)
 	lena := s.logIn("lena")
 	stored := func(path string) (fsm.Rotation, bool) { return s.Leader().Store().Rotation("a", path) }
-	if got := lena.submit("/rotations/dry-run", "name=a/key"+generatedForm); !strings.Contains(got.Problem, "requires a passkey") {
+	got := lena.submit("/rotations/dry-run", "name=a/key"+generatedForm)
+	if !strings.Contains(got.Problem, "requires a passkey") {
 		t.Errorf("a dry run without a passkey: %+v", got)
 	}
-	got := lena.enroll().submit("/rotations/dry-run", "name=a/key"+generatedForm)
+	got = lena.enroll().submit("/rotations/dry-run", "name=a/key"+generatedForm)
 	if _, exists := stored("key"); exists || !strings.Contains(string(got.Tree), "Rotation would succeed") {
 		t.Errorf("the dry run has stored the rotation (%t), or fails: %+v", exists, got)
 	}

@@ -51,8 +51,8 @@ func (e *Engine) DryRun(ctx context.Context, n cluster.Leader, r fsm.Rotation) (
 		add(target.Unchecked, "the gap: the account holds one value only, so logins fail briefly in each rotation")
 	}
 	if e.holdsOneValue(&r) && r.Wait {
-		add(target.Warning, "--wait-for-consumers can't keep the old value, because the account holds one value only: "+
-			"a running job can't connect again until it has the new one; use mode=alternating")
+		add(target.Warning, "waiting for consumers can't keep the old value: the account holds one value only, "+
+			"so a running job can't connect again until it has the new one; use mode=alternating")
 	}
 	if len(found.Findings) > maxFindings {
 		rank := map[target.Result]int{target.Failed: -2, target.Warning: -1, target.Passed: 1}

@@ -93,7 +93,7 @@ func TestDryRun(t *testing.T) {
 		w.set("db", "single", withOptions("admin=ml/admin"))
 		try(" 50ms", 2)
 		w.set("db", "single", func(r *fsm.Rotation) { r.Wait = true })
-		try("warning --wait-for-consumers can't", 1)
+		try("warning waiting for consumers can't", 1)
 		w.set("db", "single", withOptions("admin=ml/none"))
 		try("fails a value that it needs is missing", 0)
 		forged := w.rotation("db")

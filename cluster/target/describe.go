@@ -64,23 +64,27 @@ func DescribeAdmin(required bool, help string) OptionInfo {
 func DescribeAddress(port string, hostRequired bool) []OptionInfo {
 	return append([]OptionInfo{
 		{
-			Name: "host", Label: "Host", Help: "HOST or HOST:PORT. Separate replicas with commas.",
+			Name: "host", Label: "Host and port", Help: "Separate replicas with commas.",
 			Example: "db.example.com", Required: hostRequired,
 		},
-		{Name: "port", Label: "Port", Help: "For hosts without a port.", Type: TypeNumber, Default: port, Advanced: true},
+		{Name: "port", Label: "Default port", Type: TypeNumber, Default: port, Advanced: true},
 		{
 			Name: "verify_at", Label: "Also verify at", Advanced: true,
 			Help: "Servers that must accept the new password. The rotation waits while one is down.",
 		},
-		DescribeChoice("tls", "TLS", "With require, the certificate is not checked.", "verify-full", "require", "disable"),
+		DescribeChoice("tls", "TLS", "With require, the certificate is not checked.",
+			"verify-full", "require", "disable"),
 	}, DescribeCertificate()...)
 }
 
 // DescribeCertificate describes the options ca and server_name.
 func DescribeCertificate() []OptionInfo {
 	return []OptionInfo{
-		{Name: "server_name", Label: "Server name", Help: "Name in the certificate, if it is not the host.", Advanced: true},
-		{Name: "ca", Label: "CA certificate", Help: "In PEM. The default is the system's CAs.", Type: TypeMultiline, Advanced: true},
+		{Name: "server_name", Label: "Server name", Help: "Expected in the certificate.", Advanced: true},
+		{
+			Name: "ca", Label: "CA certificate", Help: "In PEM. The default is the system's CAs.",
+			Type: TypeMultiline, Advanced: true,
+		},
 	}
 }
 

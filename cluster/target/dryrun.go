@@ -100,7 +100,8 @@ func (r *Report) Check(err error, format string, args ...any) bool {
 	case err == nil:
 		r.Add(Passed, format, args...)
 	case ok:
-		r.Findings = append(r.Findings, Finding{Result: Failed, Text: known.Message, Expected: fmt.Sprintf(format, args...)})
+		r.Findings = append(r.Findings,
+			Finding{Result: Failed, Text: known.Message, Expected: fmt.Sprintf(format, args...)})
 	default:
 		r.Add(Failed, "could not show that "+format, args...)
 	}

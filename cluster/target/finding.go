@@ -20,12 +20,18 @@ type Finding struct {
 var fixStart = regexp.MustCompile(`[:;] (?:or, )?(add|allow|check|compare|correct|create|delete|drop|fix|give|grant|` +
 	`list|make|name|promote|put|raise|remove|rename|revoke|rotate|run|set|start|store|unlock|update|use) `)
 
+// connectionFailure matches the messages of Step.NetworkError that give no advice.
+var connectionFailure = regexp.MustCompile(`dial tcp|does not respond in time|the connection to \S+ broke`)
+
 // Explain splits a finding into a title, its cause or consequence, and what to do. The last two may
 // be empty.
 func (f Finding) Explain() (title, detail, fix string) {
 	text := f.Text
 	if at := fixStart.FindStringSubmatchIndex(text); at != nil && f.Result != Passed {
 		text, fix = text[:at[0]], text[at[2]:]
+	}
+	if fix == "" && connectionFailure.MatchString(text) {
+		fix = "check the address and the TLS options, and that Hizo's nodes can reach the server"
 	}
 	if f.Expected != "" {
 		return "could not confirm that " + f.Expected, text, fix

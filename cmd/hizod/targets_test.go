@@ -65,7 +65,8 @@ func TestTargetsDescribeTheirOptions(t *testing.T) {
 			if want := listed(o.Name, "option "+o.Name+`: "?" is none of `); !slices.Equal(values, want) {
 				t.Errorf("%s describes the choices of %s as %q, and accepts %q", kind, o.Name, values, want)
 			}
-			if number := listed(o.Name, `"?" is not a number`) != nil; number != (o.Type == target.TypeNumber) || o.Label == "" {
+			number := listed(o.Name, `"?" is not a number`) != nil
+			if number != (o.Type == target.TypeNumber) || o.Label == "" {
 				t.Errorf("%s: option %s has the type %q and the label %q", kind, o.Name, o.Type, o.Label)
 			}
 			if !strings.Contains(string(docs), o.Name) {

@@ -121,8 +121,7 @@ func TestSetUpRotationWithDryRun(t *testing.T) {
 	p.Type(`css=[name="option.host"]`, string(s))
 	p.Press("Enter")
 	p.Wait("Rotation would fail") // the server has no TLS
-	p.Eval(`document.querySelector("#advanced-options summary").focus()`, nil)
-	p.Press("Enter")
+	p.Click("More options")
 	p.Type(`css=[name="option.tls"]`, "disable")
 	p.Click("Start dry run")
 	p.Wait("Rotation would succeed, with 1 warning")
@@ -132,22 +131,24 @@ func TestSetUpRotationWithDryRun(t *testing.T) {
 	}
 	p.Axe()
 	p.Screenshot("rotation-dry-run")
-	p.Click("Also rotate now")
 	p.Click("Enable rotation")
 	p.Wait("The rotation of warehouse-setup/cache is saved")
 	p.AtMostClicks(5)
 
 	row := `document.querySelector('[data-key="warehouse-setup/cache"]')`
-	p.Until(row + `.innerText.includes("Old value expires")`)
-	password := strings.TrimSpace(c.Hizo(t, "secret", "get", "warehouse-setup/cache", "--field", "password"))
-	if err := errors.Join(s.logIn("app", password), s.logIn("app", redisPassword)); err != nil || password == redisPassword {
-		t.Errorf("the server should accept a new password and the old one: %v", err)
-	}
-
 	choose := func(item string) {
 		p.Click("Actions for warehouse-setup/cache")
 		p.Click(item)
 	}
+	choose("Rotate now")
+	p.Click("css=dialog .primary")
+	p.Until(row + `.innerText.includes("Old value expires")`)
+	password := strings.TrimSpace(c.Hizo(t, "secret", "get", "warehouse-setup/cache", "--field", "password"))
+	err := errors.Join(s.logIn("app", password), s.logIn("app", redisPassword))
+	if err != nil || password == redisPassword {
+		t.Errorf("the server should accept a new password and the old one: %v", err)
+	}
+
 	choose("Rotate now")
 	p.Click("Without a grace period")
 	p.Axe()
@@ -214,6 +215,9 @@ func TestRotationScreens(t *testing.T) {
 	show("leases-empty", "/leases", "No lease roles yet")
 	populateRotations(t, c)
 	show("rotations", "/rotations?vault=warehouse", "Failing")
+	p.Click("Actions for warehouse/cache")
+	p.Axe()
+	p.Screenshot("rotations-menu")
 	show("leases", "/leases?vault=warehouse", "Active")
 	show("lease-roles", "/leases?tab=roles", "warehouse/embeddings")
 	show("rotation", "/rotations?dialog=rotation&d.name=warehouse/label-queue", "The two roles")

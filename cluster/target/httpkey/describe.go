@@ -16,7 +16,10 @@ func (rotator) Describe() target.Description {
 			Help: "One of " + strings.Join(shippedNames(), ", ") + ", or your own description in YAML.",
 		},
 		{Name: "url", Label: "URL", Help: "Needed unless the description has one.", Example: "https://hub.example.com"},
-		{Name: "accounts", Label: "The two accounts", Help: "Needed if an account has only one key.", Example: "train_a,train_b"},
+		{
+			Name: "accounts", Label: "The two accounts", Help: "Needed if an account has only one key.",
+			Example: "train_a,train_b",
+		},
 		{Name: "id_field", Label: "Key ID field", Default: "key_id", Advanced: true},
 	}, target.DescribePasswordCall(""), target.DescribeCertificate())}
 }

@@ -13,7 +13,7 @@ func (rotator) Describe() target.Description {
 		"Terminates its sessions after the grace period.", "no", "yes")
 	disconnect.Mode = "alternating"
 	return target.Description{Title: "PostgreSQL", Options: slices.Concat(
-		[]target.OptionInfo{target.DescribeAdmin(false, "Without it, the role changes its own password.")},
+		[]target.OptionInfo{target.DescribeAdmin(false, "Optional for a single role.")},
 		target.DescribeAddress(strconv.Itoa(defaultPort), true),
 		[]target.OptionInfo{
 			{Name: "database", Label: "Database", Help: "The database that Hizo connects to.", Default: "postgres"},
@@ -23,7 +23,10 @@ func (rotator) Describe() target.Description {
 			}},
 			target.DescribeAccounts("roles", "alternating"),
 			disconnect,
-			{Name: "auth_file_at", Label: "PgBouncer helpers", Help: "Addresses of helpers that update auth_file.", Advanced: true},
+			{
+				Name: "auth_file_at", Label: "PgBouncer helpers", Help: "Addresses of helpers that update auth_file.",
+				Advanced: true,
+			},
 		},
 		target.DescribePasswordCall("single"),
 	)}

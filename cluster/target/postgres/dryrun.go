@@ -241,7 +241,7 @@ func (rotator) DryRun(ctx context.Context, a target.Attempt) (r target.Report) {
 	if err == nil {
 		v, err = c.beginPreflight(ctx)
 	}
-	if !r.Check(err, "the role that changes the password logs in at a server that takes writes") {
+	if !r.Check(err, "Hizo can log in at the primary") {
 		r.Add(target.Unchecked, "privileges, limits, host rules and the current value: these checks need that login")
 		return r
 	}

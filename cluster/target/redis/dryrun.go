@@ -46,7 +46,8 @@ func (rotator) DryRun(ctx context.Context, a target.Attempt) (r target.Report) {
 		checkClients(ctx, &r, s, name)
 	}
 	if c.save == saveNone {
-		r.Add(target.Warning, "with save=none, a server that restarts loses the new password")
+		r.Add(target.Warning,
+			"the new password is not saved: with save=none, a server that restarts loses it; set option save to aclfile")
 	}
 	if !c.find {
 		r.Add(target.Unchecked, "whether there are more servers: servers=named changes only those in option host")

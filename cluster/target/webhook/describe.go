@@ -13,8 +13,14 @@ func (rotator) Describe() target.Description {
 	admin.Label = "Signing secret"
 	return target.Description{Title: "Webhook", Options: slices.Concat([]target.OptionInfo{
 		admin,
-		{Name: "url", Label: "URL", Help: "Redirects are not followed.", Example: "https://example.com/rotate", Required: true},
-		{Name: "actions", Label: "Actions", Help: "The actions that your service implements.", Default: strings.Join(allActions, ",")},
+		{
+			Name: "url", Label: "URL", Help: "Redirects are not followed.",
+			Example: "https://example.com/rotate", Required: true,
+		},
+		{
+			Name: "actions", Label: "Actions", Help: "The actions that your service implements.",
+			Default: strings.Join(allActions, ","),
+		},
 		target.DescribeChoice("send_old", "Send the old value", "", "no", "yes"),
 		{
 			Name: "timeout_seconds", Label: "Timeout", Help: "Seconds per request, up to 120.", Type: target.TypeNumber,

@@ -131,14 +131,15 @@ func loadLeases(r *frame.Request) (frame.Page, error) {
 	if leases, view.Truncated, err = listLeases(r, view.Role); err != nil {
 		return frame.Page{}, err
 	}
-	leases = slices.DeleteFunc(leases, func(l lease) bool { return vault != "" && l.Vault != vault && l.holderVault() != vault })
-	view.HasRoles, view.Tabs = len(roles) > 0, []frame.Link{
-		{Text: "Leases", URL: frame.URL("/leases", "vault", vault), Count: strconv.Itoa(len(leases)), Current: !view.ShowsRoles},
-		{
-			Text: "Lease roles", URL: frame.URL("/leases", "vault", vault, "tab", "roles"), Count: strconv.Itoa(len(roles)),
-			Current: view.ShowsRoles,
-		},
+	leases = slices.DeleteFunc(leases, func(l lease) bool {
+		return vault != "" && l.Vault != vault && l.holderVault() != vault
+	})
+	link := func(key, text string, count int) frame.Link {
+		address := frame.URL("/leases", "vault", vault, "tab", key)
+		return frame.Link{Text: text, URL: address, Count: strconv.Itoa(count), Current: key == tab}
 	}
+	view.Tabs = []frame.Link{link("", "Leases", len(leases)), link("roles", "Lease roles", len(roles))}
+	view.HasRoles = len(roles) > 0
 	example := cmp.Or(vault, "VAULT")
 	commands := []string{"hizo lease list"}
 	if view.ShowsRoles {

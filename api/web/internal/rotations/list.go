@@ -111,11 +111,11 @@ func (r rotation) Problem() *problem {
 func (r rotation) NeedsReset() bool { return !r.InProgress() && strings.Contains(r.Failure, "--reset") }
 
 var rotationTable = frame.Table[rotation]{
-	Placeholder: "Filter by secret, target or server",
+	Placeholder: "Filter by secret or target",
 	Text:        func(r rotation) string { return r.Name() + " " + r.Target + " " + r.Server() },
 	Filters: []frame.Filter[rotation]{
 		{Key: "failing", Label: "Failing", Match: func(r rotation) bool { return r.state() <= dryRunFailed }},
-		{Key: "rotating", Label: "Rotating", Match: func(r rotation) bool { return r.Stage != "idle" }},
+		{Key: "rotating", Label: "Rotating", Match: func(r rotation) bool { return r.state() == rotating }},
 		{Key: "paused", Label: "Paused", Match: func(r rotation) bool { return r.Paused }},
 	},
 	Sorts: map[string]func(a, b rotation) int{

@@ -49,6 +49,7 @@ func revoke(r *frame.Request) (frame.Outcome, error) {
 }
 
 func retryRevocation(r *frame.Request) (frame.Outcome, error) {
-	_, err := hizov1.NewLeaseServiceClient(r.Conn).RetryFailed(r.Ctx, &hizov1.FailedLeasesRequest{Ids: []string{r.Get("id")}})
+	_, err := hizov1.NewLeaseServiceClient(r.Conn).RetryFailed(r.Ctx,
+		&hizov1.FailedLeasesRequest{Ids: []string{r.Get("id")}})
 	return frame.Outcome{Message: "The revocation is being retried."}, err
 }

@@ -52,7 +52,7 @@ func mayChange(v frame.Viewer, vault string) bool {
 
 // sentenceStarts are the words with which the messages of targets usually begin.
 var sentenceStarts = strings.Fields(`a addresses all an both could everything it its no one option permission
-	privileges role rotation servers the there this whether with`)
+	privileges role rotation servers the there this waiting whether with`)
 
 // sentence capitalizes a message of a target, unless it may begin with the name of a host or an
 // account, in which case matters.

@@ -23,7 +23,9 @@ func loadRotation(r *frame.Request, title string, commands func(secret string) [
 	if err == nil && !mayChange(r.Viewer, of.Vault) {
 		err = errNotEngineer
 	}
-	return frame.Page{Title: title, Subtitle: of.String(), Commands: commands(of.String()), Data: rotation{found, r.Viewer}}, err
+	return frame.Page{
+		Title: title, Subtitle: of.String(), Commands: commands(of.String()), Data: rotation{found, r.Viewer},
+	}, err
 }
 
 func loadRotate(r *frame.Request) (frame.Page, error) {
@@ -68,15 +70,18 @@ func run(r *frame.Request) (frame.Outcome, error) {
 func pause(r *frame.Request) (frame.Outcome, error) {
 	of, err := name.ParseResource(r.Get("name"))
 	if err == nil {
-		_, err = hizov1.NewRotationServiceClient(r.Conn).Pause(r.Ctx, &hizov1.RotationRequest{Vault: of.Vault, Path: of.Path})
+		_, err = hizov1.NewRotationServiceClient(r.Conn).Pause(r.Ctx,
+			&hizov1.RotationRequest{Vault: of.Vault, Path: of.Path})
 	}
-	return frame.Outcome{Message: fmt.Sprintf("The schedule of %s is paused. A rotation in progress continues.", of)}, err
+	message := fmt.Sprintf("The schedule of %s is paused. A rotation in progress continues.", of)
+	return frame.Outcome{Message: message}, err
 }
 
 func resume(r *frame.Request) (frame.Outcome, error) {
 	of, err := name.ParseResource(r.Get("name"))
 	if err == nil {
-		_, err = hizov1.NewRotationServiceClient(r.Conn).Resume(r.Ctx, &hizov1.RotationRequest{Vault: of.Vault, Path: of.Path})
+		_, err = hizov1.NewRotationServiceClient(r.Conn).Resume(r.Ctx,
+			&hizov1.RotationRequest{Vault: of.Vault, Path: of.Path})
 	}
 	return frame.Outcome{Message: fmt.Sprintf("The schedule of %s is resumed.", of)}, err
 }

@@ -82,7 +82,8 @@ func loadSettings(r *frame.Request) (frame.Page, error) {
 // describeTargets returns the kinds of target, sorted by their titles.
 func describeTargets(r *frame.Request) ([]*hizov1.RotationTarget, error) {
 	all, err := hizov1.NewRotationServiceClient(r.Conn).DescribeTargets(r.Ctx, &hizov1.DescribeTargetsRequest{})
-	slices.SortFunc(all.GetTargets(), frame.By(func(t *hizov1.RotationTarget) string { return strings.ToLower(t.Title) }))
+	title := func(t *hizov1.RotationTarget) string { return strings.ToLower(t.Title) }
+	slices.SortFunc(all.GetTargets(), frame.By(title))
 	return all.GetTargets(), err
 }
 
