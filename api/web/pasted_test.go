@@ -93,6 +93,9 @@ func formsIn(page *url.URL, body []byte) (forms []form) {
 		fields, action := url.Values{}, attribute(n, "action")
 		for control := range n.Descendants() {
 			name, value := attribute(control, "name"), attribute(control, "value")
+			if control.Data == "select" {
+				value = validFields[name]
+			}
 			for option := range control.Descendants() {
 				if value == "" && control.Data == "select" && option.Data == "option" && option.FirstChild != nil {
 					value = cmp.Or(attribute(option, "value"), option.FirstChild.Data)

@@ -52,6 +52,7 @@ var rotationsFields = pasteRules{
 	stored: []string{"/rotations/configure option.field"},
 	valid: map[string]string{
 		"/rotations/configure name": "ml/db", "option.length": "32", "zone": "UTC", "window": "02:00-05:00",
+		"option.key": " ", // random text
 	},
 }
 
