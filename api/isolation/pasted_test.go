@@ -35,7 +35,7 @@ var storedFields = strings.Fields(`
 	Vault.CreateVault.name Identity.CreateUser.name Policy.PutPolicy.name Cluster.CreateJoinToken.node
 	Auth.Enroll.user Passkey.EnrollPasskey.label
 	Secret.PutMetadata.custom Secret.PutMetadata.unset Secret.PutMetadata.owner Secret.PutMetadata.description
-	Rotation.Set.options Rotation.DryRunSettings.options Lease.PutRole.config Upstream.PutUpstream.options
+	Rotation.Set.options Lease.PutRole.config Upstream.PutUpstream.options
 	Issuer.PutIssuer.issuer Issuer.PutBinding.binding.match Issuer.PutBinding.binding.carry
 	SSO.PutProvider.provider Sink.PutSink.sink Sink.TestSink.sink.options`)
 
