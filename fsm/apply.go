@@ -37,6 +37,7 @@ func (s *Store) Apply(log *raft.Log) any {
 		t.record, t.first = records[i], i == 0
 		results[i] = t.apply()
 	}
+	t.writeActivity()
 	t.sweep(sweepLimit(len(records)))
 	t.maintainAuditLog()
 	t.writeEvents()
@@ -126,6 +127,7 @@ func (t *tx) apply() Result {
 	default:
 		out.Audit = t.audit.Size()
 		t.writeAuditRecords(&out)
+		t.countActivity(&out)
 	}
 	return out.Result
 }

@@ -63,6 +63,7 @@ func (s *Store) Verify() error {
 	}
 	v.checkSecrets()
 	v.checkAges()
+	v.checkActivity()
 	v.checkRotations()
 	v.checkKeys()
 	v.checkDeals()

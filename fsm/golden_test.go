@@ -117,7 +117,7 @@ func goldens() (names []string, forms map[string][]byte, back map[string]func(
 		ObjMembership,
 		objOrigin(ObjUser("x")), ObjAccess, prefixAuthors + "x", "consumercall/x",
 		ObjDelegation("v"), "share/x", prefixRequester + "x",
-		"metadata/", "dates/", "age/", "maxage/",
+		"metadata/", "dates/", "age/", "maxage/", "activity/",
 	} {
 		o := newLike(kindOf(name).object)
 		n := 7

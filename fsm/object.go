@@ -130,8 +130,9 @@ var stored = map[string]storedKind{
 
 	"upstream": {object: &Upstream{}, grant: grantOfEditors, readable: true}, // VAULT / NAME
 
-	"usage":        {object: &Usage{}, grant: noGrant},  // VAULT; absent if nothing is used
-	"deletedvault": {object: &marker{}, grant: noGrant}, // NAME
+	"usage":        {object: &Usage{}, grant: noGrant},    // VAULT; absent if nothing is used
+	"activity":     {object: &Activity{}, grant: noGrant}, // VAULT, or none for the denials in no vault
+	"deletedvault": {object: &marker{}, grant: noGrant},   // NAME
 
 	"consumer":     {object: &consumer{}, grant: noGrant},               // PRINCIPAL / ID
 	"consumercall": {object: &consumerCall{}, grant: noGrant},           // PRINCIPAL / ID

@@ -29,7 +29,7 @@ func TestEveryStoredKindIsBounded(t *testing.T) {
 			deletedvault keyrotation operators sink sinks sinkcursor sinkchange archived retention`,
 		"it belongs to a user, who is in no vault": "link passkeys",
 		"one object in the cluster":                "claimbindings rotations events",
-		"one for each vault":                       "vaultgrants usage secretuses maxage",
+		"one for each vault":                       "vaultgrants usage secretuses maxage activity",
 		"a fixed number for each counted object": `generation origin authors rolevault sharedwith mayrun runner
 			idaudiences pipelinemark secret data exposure recipients leaserole leasemark leasedue leasequeue leasedead
 			leaseof consumers using expiry age`,
@@ -69,7 +69,7 @@ func TestEveryStoredKindIsHandledByVaultDelete(t *testing.T) {
 		"it is deleted with, or before, one of ContentKinds": `version data recipients exposure using rotated runner
 			pipelinemark pipelineuser mayrun sealrevocation idaudiences leaseterms origin authors age dates`,
 		"VaultDelete deletes it": `vault key keygen keyrotation delegation vaultgrants secretuses metadata vaultroles
-			rolevault roles holder share sharedwith maxage`,
+			rolevault roles holder share sharedwith maxage activity`,
 		"it is revoked, and expires": `token secretid certificate lease leasemark leasedue leasequeue leasedead leaseof
 			consumer consumercall consumers requester usage expiry`,
 		"it stays, and is harmless because the name is never reused": "deletedvault generation event request policy",

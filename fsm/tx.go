@@ -37,6 +37,8 @@ type tx struct {
 
 	events, stagedEvents []Event // events of earlier commands, and of the current command
 
+	activity map[string]*ActivityCounts // the entry's counts by vault
+
 	batch any // a *pebble.Batch; see batchOf
 	audit auditlog.Tx
 	due   sweeps        // earliest expiry times among the objects that this entry has added

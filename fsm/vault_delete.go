@@ -94,7 +94,7 @@ func (b *VaultDelete) apply(t *tx) outcome {
 	}
 	for _, name := range []string{
 		ObjVault(vault), ObjKey(purpose), ObjKeyRotation(purpose), ObjDelegation(vault), ObjVaultGrants(vault),
-		ObjSecretUses(vault), objMaxAge(vault),
+		ObjSecretUses(vault), objMaxAge(vault), objActivity(vault),
 	} {
 		t.del(name)
 	}
