@@ -113,7 +113,8 @@ var shortLists = map[string]string{
 	"fsm.MaxVaultRoles in each vault":    "WhoAmIResponse.vault_roles Identity.vault_roles RoleResponse.writer_paths",
 
 	"the overview has fixed bounds": `GetOverviewResponse.items GetOverviewResponse.checked GetOverviewResponse.unavailable
-		GetOverviewResponse.hidden StatusResponse.problems
+		GetOverviewResponse.hidden StatusResponse.problems OverviewSummary.hours OverviewSummary.rotations
+		OverviewSummary.expiries OverviewSummary.newest OverviewSummary.pipelines
 		FindResponse.items FindResponse.closed_vaults`,
 	"16 sinks and 17 changes, with 16 KiB of options each":             "GetSinksResponse.sinks GetSinksResponse.changes Sink.options",
 	"a user has at most 8 passkeys":                                    "Passkeys.passkeys",

@@ -336,12 +336,12 @@ func TestFindListsEachAllowedNameOnce(t *testing.T) {
 	t.Parallel()
 	f := newFiller(t)
 	f.Vault("ml-eu") // sorts before "ml/"
-	want := []string{"workload/ml/train"}
+	want := []string{"workload/ml/train", "workload-train"}
 	for i := range 450 {
 		want = append(want, fmt.Sprintf("%s/train/%03d", []string{"ml-eu", "ml"}[i/225], i))
 	}
 	f.each(450, func(i int) error {
-		vault, path, _ := strings.Cut(want[i+1], "/")
+		vault, path, _ := strings.Cut(want[i+2], "/")
 		f.Put(vault, path, "password", "hunter2")
 		return nil
 	})
@@ -352,8 +352,8 @@ func TestFindListsEachAllowedNameOnce(t *testing.T) {
 		text string
 		want []string
 	}{
-		{f.Engineer, "TRAIN", want}, {f.Engineer, "007 eu", want[8:9]}, {f.Engineer, "hunter2", nil},
-		{train, "", want[226:]}, {f.User("nobody"), "", nil},
+		{f.Engineer, "TRAIN", want}, {f.Engineer, "007 eu", want[9:10]}, {f.Engineer, "hunter2", nil},
+		{train, "", want[227:]}, {f.User("nobody"), "", nil},
 	} {
 		var got []string
 		for req, more := (&hizov1.FindRequest{Text: test.text}), true; more; more = req.After != "" {

@@ -33,7 +33,7 @@ const (
 type OverviewServiceClient interface {
 	// GetOverview lists the items that need attention.
 	GetOverview(ctx context.Context, in *GetOverviewRequest, opts ...grpc.CallOption) (*GetOverviewResponse, error)
-	// Find searches the names of identities, pipelines and secrets.
+	// Find searches the names of identities, pipelines, policies and secrets.
 	Find(ctx context.Context, in *FindRequest, opts ...grpc.CallOption) (*FindResponse, error)
 }
 
@@ -71,7 +71,7 @@ func (c *overviewServiceClient) Find(ctx context.Context, in *FindRequest, opts 
 type OverviewServiceServer interface {
 	// GetOverview lists the items that need attention.
 	GetOverview(context.Context, *GetOverviewRequest) (*GetOverviewResponse, error)
-	// Find searches the names of identities, pipelines and secrets.
+	// Find searches the names of identities, pipelines, policies and secrets.
 	Find(context.Context, *FindRequest) (*FindResponse, error)
 	mustEmbedUnimplementedOverviewServiceServer()
 }

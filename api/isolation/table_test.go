@@ -202,6 +202,8 @@ var vaultRows = []row{
 	{method: "AuditService/Who", request: `resource:"$v/db" principal:"workload/$v/job"`, auditor: true},
 	{method: "AuditService/Who", request: `resource:"$v/p"`, auditor: true},
 	{method: "AuditService/What", request: `principal:"workload/$v/job"`, auditor: true},
+	{method: "OverviewService/GetOverview", request: `with_summary:true`, auditor: true},
+	{method: "OverviewService/GetOverview", request: `vault:"$v" with_summary:true`, auditor: true},
 	{method: "OverviewService/Find", auditor: true},
 	{method: "OverviewService/Find", request: `text:"$v" after:"pipeline:$v/p"`, auditor: true},
 

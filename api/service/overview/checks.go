@@ -79,6 +79,7 @@ func (s *survey) checkRotations() error {
 		return errHidden
 	}
 	for _, r := range gate.InVaults(vaults, "", s.Store.RotationsAfter) {
+		s.seen.addRotation(&r)
 		name, graceEnds := r.Vault+"/"+r.Path, r.Attempt.Promoted+r.Grace
 		status := "hizo rotation status " + name
 		switch {
@@ -133,10 +134,10 @@ func (s *survey) checkLeases() error {
 		s.checkLeaseRoles(s.vaults(policy.LeaseRoleList))
 		return errHidden
 	}
-	s.checkLeaseRoles(gate.Vaults{""})
+	s.checkLeaseRoles(s.narrow(gate.Vaults{""}))
 	for _, queue := range slices.Sorted(maps.Keys(s.Store.LeaseQueues())) {
 		leases, _ := s.Store.LeaseQueue(queue, math.MaxInt64, "", queueSample)
-		if i := slices.IndexFunc(leases, func(l fsm.Lease) bool { return l.Tries > 0 }); i >= 0 {
+		if i := slices.IndexFunc(leases, func(l fsm.Lease) bool { return l.Tries > 0 && s.covers(l.Vault) }); i >= 0 {
 			role := leases[i].Vault + "/" + leases[i].Role
 			s.add(hizov1.LeaseRevocationFailing.Failure(role,
 				"The users of revoked leases could not be dropped yet: "+leases[i].LastError,
@@ -145,6 +146,9 @@ func (s *survey) checkLeases() error {
 	}
 	irrevocable, _ := s.Store.IrrevocableLeases("", scanBatch)
 	for _, l := range irrevocable {
+		if !s.covers(l.Vault) {
+			continue
+		}
 		s.add(hizov1.LeaseIrrevocable.Failure(l.Principal,
 			fmt.Sprintf("The user %s of %s/%s could not be dropped: %s", l.Username, l.Vault, l.Role, l.LastError),
 			"hizo lease failed list"))
@@ -185,6 +189,7 @@ func (s *survey) checkPipelines() error {
 		if err := s.ctx.Err(); err != nil {
 			return err
 		}
+		s.seen.pipelines = append(s.seen.pipelines, name)
 		failed = cmp.Or(failed, s.checkReadiness(name, &p))
 		if item := s.expiringVariable(name, p.Variables); item != nil {
 			s.add(item)

@@ -134,6 +134,9 @@ func (s *survey) checkDenials() error {
 	defer cancel()
 	bursts, err := s.denials.bursts(context.WithoutCancel(s.ctx), wait, s.Store, s.Now)
 	for _, who := range slices.Sorted(maps.Keys(bursts)) {
+		if !s.covers(fsm.VaultOfWorkload(who)) {
+			continue
+		}
 		s.add(hizov1.DenialsBurst.Warning(who, fmt.Sprintf("Denied at least %d times within ten minutes.", burstSize),
 			"hizo audit search --decision denied").Since(bursts[who]))
 	}

@@ -24,8 +24,8 @@ const (
 // Find searches the object names that the caller may list. It never reads any other names, so even
 // the response time reveals nothing about them.
 func (s *Service) Find(ctx context.Context, req *hizov1.FindRequest) (*hizov1.FindResponse, error) {
-	if !slices.Contains([]string{"", "identity", "pipeline", "secret"}, req.GetKind()) {
-		return nil, apierror.Invalid("kind", "the kind is identity, pipeline or secret")
+	if !slices.Contains([]string{"", "identity", "pipeline", "policy", "secret"}, req.GetKind()) {
+		return nil, apierror.Invalid("kind", "the kind is identity, pipeline, policy or secret")
 	}
 	if len(req.GetText()) > maxFindText {
 		return nil, apierror.Invalid("text", "search for at most %d bytes", maxFindText)
@@ -84,6 +84,9 @@ func (s *callerView) nameLists(kind string) (lists []nameList, closed []string) 
 	}
 	if wants("pipeline") {
 		lists = append(lists, nameList{"pipeline", "", cursorsOf(s.pipelinesAfter)})
+	}
+	if wants("policy") && s.may(policy.PolicyList) {
+		lists = append(lists, nameList{"policy", "", cursorsOf(s.Store.PoliciesAfter)})
 	}
 	if !wants("secret") {
 		return lists, nil
@@ -152,7 +155,7 @@ func (s *callerView) reachableVaults() (names []string) {
 			vaults = vaults.With(share.Vault)
 		}
 	}
-	if !vaults.Has("") {
+	if vaults = s.narrow(vaults); !vaults.Has("") {
 		return vaults
 	}
 	for name := range s.Store.VaultsAfter("") {

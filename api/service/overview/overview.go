@@ -9,6 +9,7 @@ import (
 	"github.com/hizo/hizo/api/gate"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/internal/attention"
+	"github.com/hizo/hizo/api/name"
 	"github.com/hizo/hizo/api/policy"
 	"github.com/hizo/hizo/cluster"
 	"github.com/hizo/hizo/fsm"
@@ -60,6 +61,7 @@ type survey struct {
 	status  cluster.Status
 	items   []*attention.Item
 	omitted int // items that a check has counted, but not added
+	seen    seen
 
 	denials     *denials
 	leaseVaults gate.Vaults // the vaults whose lease roles checkLeases has examined
@@ -72,13 +74,22 @@ func (s *survey) add(items ...*attention.Item) { s.items = append(s.items, items
 
 // GetOverview lists the items that need attention. It decrypts only the secrets that pipelines and
 // rotations use, and waits for no other node. It waits at most a second for identity providers.
-func (s *Service) GetOverview(ctx context.Context, _ *hizov1.GetOverviewRequest) (*hizov1.GetOverviewResponse, error) {
+func (s *Service) GetOverview(ctx context.Context, req *hizov1.GetOverviewRequest) (*hizov1.GetOverviewResponse, error) {
+	if req.GetVault() != "" {
+		if _, err := name.Vault(req.GetVault()); err != nil {
+			return nil, err
+		}
+	}
 	return readVisible(ctx, s.gate, &gate.Call{
 		Subjects: []gate.Subject{gate.OnSystem(policy.Status)},
 	}, func(v *callerView) *hizov1.GetOverviewResponse {
 		out := &hizov1.GetOverviewResponse{TimeUnix: v.Now / 1000}
 		found := &survey{callerView: v, Config: s.cfg, ctx: ctx, status: s.cfg.Node.Status(), denials: s.denials}
+		v.only = req.GetVault()
 		for _, t := range topics {
+			if v.only != "" && t.permissions != nil && t.name != hizov1.DenialsBurst.Topic() {
+				continue
+			}
 			err := errHidden
 			if t.permissions == nil || slices.ContainsFunc(t.permissions, v.may) {
 				err = t.check(found)
@@ -97,6 +108,9 @@ func (s *Service) GetOverview(ctx context.Context, _ *hizov1.GetOverviewRequest)
 		}
 		out.Items = selectItems(found.items)
 		out.Omitted = uint32(found.omitted + len(found.items) - len(out.Items))
+		if req.GetWithSummary() {
+			out.Summary = found.summarize()
+		}
 		return out
 	})
 }

@@ -23,6 +23,7 @@ func (s *survey) checkSecrets() error {
 		err = nil
 	}
 	for _, vault := range s.reachableVaults() {
+		s.seen.vaults++
 		found := map[hizov1.Condition][]dueSecret{}
 		for _, folder := range s.listableFolders(vault) {
 			err = nil
@@ -30,6 +31,7 @@ func (s *survey) checkSecrets() error {
 				if s.ctx.Err() != nil {
 					return s.ctx.Err()
 				}
+				s.seen.addSecret(vault, path, age, s.Now)
 				add := func(c hizov1.Condition, at int64) { found[c] = append(found[c], dueSecret{path, at}) }
 				switch s.Store.Due(vault, path, age.Fields, s.Now) {
 				case fsm.DueExpired:

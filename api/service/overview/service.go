@@ -1,5 +1,6 @@
 // Package overview implements OverviewService, which reports what needs attention (overview.go
-// and checks.go), and searches the names of all objects that the caller may list (find.go).
+// and checks.go), summarizes the vaults (summary.go), and searches the names of all objects that
+// the caller may list (find.go).
 package overview
 
 import (
@@ -62,7 +63,22 @@ func New(c Config) *Service {
 // callerView gives access to the cluster's state, and checks what one caller is allowed to see.
 type callerView struct {
 	*gate.Attempt
-	err error // set if a policy evaluation failed
+	only string // if set, the one vault that the caller has asked about
+	err  error  // set if a policy evaluation failed
+}
+
+// covers reports whether the caller has asked about a vault.
+func (s *callerView) covers(vault string) bool { return s.only == "" || s.only == vault }
+
+// narrow removes the vaults that the caller has not asked about.
+func (s *callerView) narrow(vaults gate.Vaults) gate.Vaults {
+	if s.only == "" {
+		return vaults
+	}
+	if vaults.Has(s.only) && s.Store.Index(fsm.ObjVault(s.only)) != 0 {
+		return gate.Vaults{s.only}
+	}
+	return nil
 }
 
 func (s *callerView) mayDo(t gate.Subject) bool {
@@ -79,7 +95,7 @@ func (s *callerView) may(action policy.Action) bool { return s.mayDo(gate.OnSyst
 func (s *callerView) vaults(action policy.Action) gate.Vaults {
 	vaults, err := s.Vaults(action)
 	s.err = cmp.Or(s.err, err)
-	return vaults
+	return s.narrow(vaults)
 }
 
 // readVisible audits one call, and builds its response from the parts of the state that the caller

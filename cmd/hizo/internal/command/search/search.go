@@ -12,7 +12,7 @@ import (
 // Cmd is `hizo search`.
 type Cmd struct {
 	Word []string `arg:"" optional:"" help:"Words to find in names. Case and order are ignored."`
-	Kind string   `placeholder:"KIND" help:"Filter by kind: identity, pipeline or secret."`
+	Kind string   `placeholder:"KIND" help:"Filter by kind: identity, pipeline, policy or secret."`
 }
 
 func (c *Cmd) Run(s *cli.Session, cl *client.Client) error {
