@@ -12,9 +12,12 @@ import (
 // ActivityHours is the number of hours for which counts are kept, including the current one.
 const ActivityHours = 24
 
+// DetailCompared is the detail of a record with the action "reveal" whose values were only compared.
+const DetailCompared = "compared only: no value is shown"
+
 // ActivityCounts counts audit records. A record weighs as much as its Count.
 type ActivityCounts struct {
-	Accesses uint64 // allowed uses of the vault's secrets, encrypted variables, lease roles and upstreams
+	Accesses uint64 // releases of the vault's secrets, encrypted variables, leases and upstreams
 	Reveals  uint64 // those of the accesses that showed a value to a person
 	Denials  uint64 // see vaultOfDenial
 }
@@ -54,19 +57,22 @@ func (a *Activity) at(now int64) Activity {
 
 // countActivity counts the audit records of the current command.
 func (t *tx) countActivity(out *outcome) {
+	released := false
+	switch t.cmd.Body.(type) {
+	case *ReadVersions, *Injection, *Delivery, *Start, *LeaseActivate:
+		released = out.Code == CodeOK
+	}
 	for i := range t.cmd.Audits {
 		a := &t.cmd.Audits[i]
 		n := uint64(max(a.Count, 1))
 		switch {
 		case a.Decision == Denied:
 			t.activityOf(t.vaultOfDenial(a)).Denials += n
-		case a.Decision != Allowed || out.Code != CodeOK:
+		case !released:
 		case a.Action == "inject", a.Action == "open", a.Action == "lease", a.Action == "connect":
 			t.activityOf(firstSegment(a.Resource)).Accesses += n
-		case a.Action == "reveal":
-			if _, reads := t.cmd.Body.(*ReadVersions); reads { // other commands only require the permission
-				t.activityOf(firstSegment(a.Resource)).Add(ActivityCounts{Accesses: n, Reveals: n})
-			}
+		case a.Action == "reveal" && !strings.HasPrefix(a.Detail, DetailCompared):
+			t.activityOf(firstSegment(a.Resource)).Add(ActivityCounts{Accesses: n, Reveals: n})
 		}
 	}
 }

@@ -516,8 +516,8 @@ func (x *GetOverviewResponse_Item) GetCommand() string {
 type OverviewSummary_Hour struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	StartUnix     int64                  `protobuf:"varint,1,opt,name=start_unix,json=startUnix,proto3" json:"start_unix,omitempty"`
-	Accesses      uint64                 `protobuf:"varint,2,opt,name=accesses,proto3" json:"accesses,omitempty"` // allowed reveal, inject, open, lease and connect actions
-	Reveals       uint64                 `protobuf:"varint,3,opt,name=reveals,proto3" json:"reveals,omitempty"`   // allowed reveal actions
+	Accesses      uint64                 `protobuf:"varint,2,opt,name=accesses,proto3" json:"accesses,omitempty"` // values that were revealed or given to jobs, including leases
+	Reveals       uint64                 `protobuf:"varint,3,opt,name=reveals,proto3" json:"reveals,omitempty"`   // those of the accesses that showed a value to a person
 	Denials       uint64                 `protobuf:"varint,4,opt,name=denials,proto3" json:"denials,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

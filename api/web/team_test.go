@@ -246,6 +246,7 @@ func (m *member) dialog(name, form string) string {
 
 // varying matches the parts of a response that differ between two equal requests.
 var varying = regexp.MustCompile(`(data-now|data-expires|name="request-id" value)="[^"]*"|"(now|expires)":\d+|` +
+	`(?s:id="activity".*?</section>)|` + // counts the denials of the test itself
 	`<time.*?</time>|<p class="note good">The passkey is added.*`)
 
 // try sends a request to a route. It returns the response without its varying parts, and whether the

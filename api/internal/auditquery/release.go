@@ -41,7 +41,7 @@ var ReleaseKinds = map[string]string{
 // An audit record with one of these detail texts disclosed no secret value, even if its action is
 // in ReleaseKinds. Do not change the texts: existing audit logs contain them.
 const (
-	DetailCompared     = "compared only: no value is shown"
+	DetailCompared     = fsm.DetailCompared
 	DetailNoValues     = "no values"
 	DetailRenew        = "renew"
 	DetailCreatingUser = "creating the user"
