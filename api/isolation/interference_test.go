@@ -165,6 +165,10 @@ func (e *experiment) attack(r row, who role) {
 // ID token contains the sequence number of its audit record.
 var sealedLength = regexp.MustCompile(`"sealed":\d+`)
 
+// accesses matches the overview's counts of accesses. They include other teams' use of a shared
+// secret, which `hizo audit who` also shows to its vault.
+var accesses = regexp.MustCompile(`"(accesses|hasRun)":"?\w+"?,?`)
+
 // observe sends the request in r to both clusters as team b.
 func (e *experiment) observe(r row, who role) {
 	var got [2]string
@@ -174,6 +178,9 @@ func (e *experiment) observe(r row, who role) {
 		l.b.remember(r, response, l.b.own)
 		if got[i] = response.without(e.shared); r.method == "IDTokenService/IssueIDToken" {
 			got[i] = sealedLength.ReplaceAllString(got[i], "")
+		}
+		if e.shared != "" {
+			got[i] = accesses.ReplaceAllString(got[i], "")
 		}
 	}
 	e.equal(call{who: who, method: r.method, request: r.request}, got[0], got[1])

@@ -40,7 +40,7 @@ var (
 	// key or value.
 	ownedKinds = strings.Fields(`
 		vault key keygen keyrotation delegation vaultgrants usage secretuses share sharedwith
-		secret metadata version data dates age maxage
+		secret metadata version data dates age maxage activity
 		user workload roles holder generation token secretid certificate origin authors link passkeys ssoaccount
 		ssosubject vaultroles rolevault mayrun claimbinding assertion
 		pipeline pipelinemark pipelineuser runner sealrevocation idaudiences upstream
