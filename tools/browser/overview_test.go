@@ -73,7 +73,8 @@ func TestAnEmptyClusterLeadsToAFirstJob(t *testing.T) {
 	runShown := func() {
 		t.Helper()
 		shown := p.read(`[...document.querySelectorAll("#setup [aria-current] pre")].map(e => e.textContent).join("\n")`)
-		shown = strings.NewReplacer("user/"+p.User, "user/admin", "python3 train.py", "printenv TOKEN", "'", "").Replace(shown)
+		shown = strings.NewReplacer("user/"+p.User, "user/admin", "python3 train.py", "printenv TOKEN", "'", "").
+			Replace(shown)
 		for line := range strings.Lines(shown) {
 			c.Hizo(t, strings.Fields(line)[1:]...)
 		}
@@ -82,7 +83,8 @@ func TestAnEmptyClusterLeadsToAFirstJob(t *testing.T) {
 	checkOverview(p, "first-pipeline", "3 of 4 steps done")
 	runShown()
 	p.Wait("4 of 4 steps done")
-	p.Until(`document.querySelector("#accesses").textContent != "0" && document.querySelector(".chart rect").getBBox().height > 0`)
+	p.Until(`document.querySelector("#accesses").textContent != "0"`)
+	p.Until(`document.querySelector(".chart rect").getBBox().height > 0`)
 	if p.Go("/"); strings.Contains(p.Text(), "steps done") {
 		t.Error("the steps stay after the first job")
 	}

@@ -74,7 +74,9 @@ func (s *survey) add(items ...*attention.Item) { s.items = append(s.items, items
 
 // GetOverview lists the items that need attention. It decrypts only the secrets that pipelines and
 // rotations use, and waits for no other node. It waits at most a second for identity providers.
-func (s *Service) GetOverview(ctx context.Context, req *hizov1.GetOverviewRequest) (*hizov1.GetOverviewResponse, error) {
+func (s *Service) GetOverview(
+	ctx context.Context, req *hizov1.GetOverviewRequest,
+) (*hizov1.GetOverviewResponse, error) {
 	if req.GetVault() != "" {
 		if _, err := name.Vault(req.GetVault()); err != nil {
 			return nil, err

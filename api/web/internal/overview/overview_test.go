@@ -21,7 +21,9 @@ func TestEveryConditionHasATitle(t *testing.T) {
 }
 
 func TestBarsFitUnderTheTopOfTheAxis(t *testing.T) {
-	for peak, want := range map[uint64]string{1: "2", 19: "20", 21: "40", 1120: "1,200", 15_001: "16k", 1_100_000: "1.2M"} {
+	for peak, want := range map[uint64]string{
+		1: "2", 19: "20", 21: "40", 1120: "1,200", 15_001: "16k", 1_100_000: "1.2M",
+	} {
 		p := newChart([]*hour{{Accesses: 1}, {}, {Accesses: peak}}).Accesses
 		top := p.Grid[len(p.Grid)-1]
 		if top.Label != want || len(p.Bars) != 2 || p.Bars[0].Height < 2 || p.Bars[1].Y < top.Y {
