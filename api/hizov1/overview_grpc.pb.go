@@ -34,7 +34,7 @@ const (
 type OverviewServiceClient interface {
 	// GetOverview lists the items that need attention.
 	GetOverview(ctx context.Context, in *GetOverviewRequest, opts ...grpc.CallOption) (*GetOverviewResponse, error)
-	// Find searches the names of identities, pipelines and secrets.
+	// Find searches the names of identities, pipelines, policies and secrets.
 	Find(ctx context.Context, in *FindRequest, opts ...grpc.CallOption) (*FindResponse, error)
 	// FindSecrets filters and sorts secrets, and describes them with their rotations and consumers.
 	FindSecrets(ctx context.Context, in *FindSecretsRequest, opts ...grpc.CallOption) (*FindSecretsResponse, error)
@@ -84,7 +84,7 @@ func (c *overviewServiceClient) FindSecrets(ctx context.Context, in *FindSecrets
 type OverviewServiceServer interface {
 	// GetOverview lists the items that need attention.
 	GetOverview(context.Context, *GetOverviewRequest) (*GetOverviewResponse, error)
-	// Find searches the names of identities, pipelines and secrets.
+	// Find searches the names of identities, pipelines, policies and secrets.
 	Find(context.Context, *FindRequest) (*FindResponse, error)
 	// FindSecrets filters and sorts secrets, and describes them with their rotations and consumers.
 	FindSecrets(context.Context, *FindSecretsRequest) (*FindSecretsResponse, error)

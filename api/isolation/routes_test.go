@@ -28,7 +28,7 @@ var httpServers = map[string]string{
 	"api/server/port.go":                        "table_test.go",
 	"api/observe/server.go":                     "monitoringRoutes",
 	"api/proxy/http.go":                         "proxyRoutes",
-	"api/web/web.go":                            "api/web/team_test.go",
+	"api/web/internal/frame/frame.go":           "api/web/team_test.go",
 	"api/vaultapi/vaultapi.go":                  "api/vaultapi/team_test.go",
 	"cmd/hizo/internal/agent/run.go":            "cmd/hizo/testdata/cluster/socket-vaults.txt",
 	"cmd/hizo/internal/agent/socket.go":         "cmd/hizo/internal/agent/team_linux_test.go",
