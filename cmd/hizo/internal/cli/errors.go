@@ -10,6 +10,7 @@ import (
 	"github.com/alecthomas/kong"
 
 	"github.com/hizo/hizo/api/client"
+	"github.com/hizo/hizo/api/display"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/name"
 )
@@ -43,11 +44,11 @@ func (s *Session) Fail(err error) int {
 		text = s.Elide(text)
 	}
 	if mayContainUntrustedText(err) {
-		text = Printable(text)
+		text = display.Printable(text)
 	}
 	prefix := StyleOf(s.Stderr).red("hizo:") + " "
 	for line := range strings.SplitSeq(strings.TrimRight(text, "\n"), "\n") {
-		fmt.Fprintln(s.Log(), prefix+Printable(line))
+		fmt.Fprintln(s.Log(), prefix+display.Printable(line))
 		// indent continuation lines, so that untrusted text cannot look like a separate message
 		prefix = "      "
 	}

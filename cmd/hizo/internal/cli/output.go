@@ -10,13 +10,14 @@ import (
 	"slices"
 	"strings"
 	"unicode"
-	"unicode/utf16"
 	"unicode/utf8"
 
 	"github.com/goccy/go-yaml"
 	"golang.org/x/term"
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
+
+	"github.com/hizo/hizo/api/display"
 )
 
 // Table is a command's result in human-readable form. If Head is nil, each row is a name-value
@@ -125,7 +126,7 @@ func (s *Session) ShowJSON(compact []byte) error {
 
 // Encode converts compact JSON to indented JSON or to YAML, preserving the order of the fields.
 func Encode(format string, compact []byte) ([]byte, error) {
-	compact = escapeJSON(compact)
+	compact = display.EscapeJSON(compact)
 	if format == "yaml" {
 		b, err := yaml.JSONToYAML(compact)
 		if err == nil && sameAsJSON(b, compact) {
@@ -153,28 +154,6 @@ func sameAsJSON(text, compact []byte) bool {
 	}
 	var got, want any
 	return json.Unmarshal(back, &got) == nil && json.Unmarshal(compact, &want) == nil && reflect.DeepEqual(got, want)
-}
-
-// escapeJSON escapes control and invisible characters, which a terminal would interpret or hide.
-// JSON encoders leave most such characters unescaped. Escaping does not change the decoded value.
-func escapeJSON(compact []byte) []byte {
-	hidden := func(r rune) bool { return r >= 0x7f && !unicode.IsPrint(r) }
-	if !bytes.ContainsFunc(compact, hidden) {
-		return compact
-	}
-	var b []byte
-	for _, r := range string(compact) {
-		switch {
-		case !hidden(r):
-			b = utf8.AppendRune(b, r)
-		case r > 0xffff:
-			high, low := utf16.EncodeRune(r)
-			b = fmt.Appendf(b, `\u%04x\u%04x`, high, low)
-		default:
-			b = fmt.Appendf(b, `\u%04x`, r)
-		}
-	}
-	return b
 }
 
 // MessageJSON encodes a message as compact JSON. It removes the random spaces that protojson
@@ -220,7 +199,7 @@ func (p *Stream) Print(encoded func() ([]byte, error), rows ...[]string) error {
 		for _, row := range rows {
 			cells := make([]any, len(row))
 			for i, cell := range row {
-				cells[i] = Printable(cell)
+				cells[i] = display.Printable(cell)
 			}
 			if _, err := fmt.Fprintln(p.Session.Stdout,
 				strings.TrimRight(fmt.Sprintf(p.Format, cells...), " ")); err != nil {
@@ -240,7 +219,7 @@ func (p *Stream) Print(encoded func() ([]byte, error), rows ...[]string) error {
 		_, err = fmt.Fprintf(p.Session.Stdout, "---\n%s", b)
 		return err
 	}
-	_, err = fmt.Fprintf(p.Session.Stdout, "%s\n", escapeJSON(b))
+	_, err = fmt.Fprintf(p.Session.Stdout, "%s\n", display.EscapeJSON(b))
 	return err
 }
 
@@ -269,13 +248,13 @@ func (t Table) Write(b *strings.Builder) {
 			if i == len(widths) {
 				widths = append(widths, 0)
 			}
-			widths[i] = max(widths[i], utf8.RuneCountInString(Printable(cell)))
+			widths[i] = max(widths[i], utf8.RuneCountInString(display.Printable(cell)))
 		}
 	}
 	for _, row := range lines {
 		var line strings.Builder
 		for i, cell := range row {
-			cell = Printable(cell)
+			cell = display.Printable(cell)
 			line.WriteString(cell)
 			if i < len(row)-1 {
 				line.WriteString(strings.Repeat(" ", widths[i]-utf8.RuneCountInString(cell)+2))
@@ -284,31 +263,6 @@ func (t Table) Write(b *strings.Builder) {
 		b.WriteString(strings.TrimRight(line.String(), " "))
 		b.WriteByte('\n')
 	}
-}
-
-// Printable escapes control and invisible characters, which a terminal would interpret or hide. Use
-// it for untrusted text, such as names and reasons that other users wrote.
-func Printable(s string) string {
-	clean := func(r rune) bool { return r == utf8.RuneError || r != ' ' && !unicode.IsPrint(r) }
-	if strings.IndexFunc(s, clean) < 0 {
-		return s
-	}
-	var b strings.Builder
-	for i, r := range s {
-		switch {
-		case r == '\n':
-			b.WriteString(`\n`)
-		case r == '\t':
-			b.WriteString(`\t`)
-		case r == utf8.RuneError && !strings.HasPrefix(s[i:], "\uFFFD"):
-			fmt.Fprintf(&b, `\x%02x`, s[i])
-		case r == utf8.RuneError || r == ' ' || unicode.IsPrint(r):
-			b.WriteRune(r)
-		default:
-			fmt.Fprintf(&b, `\u%04x`, r)
-		}
-	}
-	return b.String()
 }
 
 // YesNo returns "yes" or "no".

@@ -9,6 +9,8 @@ import (
 	"os"
 
 	"golang.org/x/term"
+
+	"github.com/hizo/hizo/api/display"
 )
 
 // MaxInput is the maximum size of standard input and of files with secret values, in bytes. The
@@ -136,7 +138,7 @@ func (s *Session) Confirm(question string, yes bool) error {
 	if !s.Interactive() {
 		return fmt.Errorf("%s Cannot prompt without a terminal: pass --yes to confirm", question)
 	}
-	fmt.Fprintf(s.Stderr, "%s Type yes to continue: ", Printable(question))
+	fmt.Fprintf(s.Stderr, "%s Type yes to continue: ", display.Printable(question))
 	line, err := s.Interruptible(func() ([]byte, error) { return bufio.NewReader(s.Stdin).ReadBytes('\n') })
 	if err != nil {
 		return err
@@ -149,7 +151,7 @@ func (s *Session) Confirm(question string, yes bool) error {
 
 // Offer asks a question on the terminal, and reports whether the user typed "y" or "yes".
 func (s *Session) Offer(question string) (bool, error) {
-	fmt.Fprintf(s.Stderr, "%s [y/N] ", Printable(question))
+	fmt.Fprintf(s.Stderr, "%s [y/N] ", display.Printable(question))
 	line, err := s.Interruptible(func() ([]byte, error) { return bufio.NewReader(s.Stdin).ReadBytes('\n') })
 	reply := string(bytes.ToLower(bytes.TrimSpace(line)))
 	return reply == "y" || reply == "yes", err

@@ -16,6 +16,7 @@ import (
 	"golang.org/x/term"
 
 	"github.com/hizo/hizo/api/client"
+	"github.com/hizo/hizo/api/display"
 	"github.com/hizo/hizo/cmd/hizo/internal/contexts"
 	"github.com/hizo/hizo/cmd/internal/about"
 	"github.com/hizo/hizo/cmd/internal/daemon"
@@ -216,7 +217,7 @@ func (s *Session) warnIfReadable(path string) {
 
 // Note prints a message for the user on standard error. Standard output is reserved for results.
 func (s *Session) Note(format string, args ...any) {
-	text := Printable(fmt.Sprintf(format, args...))
+	text := display.Printable(fmt.Sprintf(format, args...))
 	if rest, ok := strings.CutPrefix(text, "warning:"); ok {
 		text = StyleOf(s.Stderr).yellow("warning:") + rest
 	}

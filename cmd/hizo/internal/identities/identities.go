@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/hizo/hizo/api/client"
+	"github.com/hizo/hizo/api/display"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/name"
 	"github.com/hizo/hizo/cmd/hizo/internal/cli"
@@ -91,7 +92,7 @@ func (c *StopFlags) Stop(s *cli.Session, cl *client.Client, principal string) er
 		}
 	}
 	for _, line := range left {
-		s.Note("left to do: %s", cli.Printable(line))
+		s.Note("left to do: %s", display.Printable(line))
 	}
 	if err := ShowRemainingGrants(s, cl, principal); err != nil {
 		return err

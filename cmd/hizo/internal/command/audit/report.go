@@ -8,9 +8,9 @@ import (
 	"strings"
 
 	"github.com/hizo/hizo/api/client"
+	"github.com/hizo/hizo/api/report"
 	"github.com/hizo/hizo/cluster/audit"
 	"github.com/hizo/hizo/cmd/hizo/internal/cli"
-	"github.com/hizo/hizo/cmd/hizo/internal/report"
 )
 
 type reportCmd struct {
@@ -20,13 +20,9 @@ type reportCmd struct {
 	Output []string `short:"o" sep:"none" placeholder:"FILE" help:"Write the report to this .html, .json or .csv file. Repeat for several formats."`
 }
 
-var reportFormats = map[string]func(*report.Report) ([]byte, error){
-	".html": (*report.Report).HTML, ".json": (*report.Report).JSON, ".csv": (*report.Report).CSV,
-}
-
 func (c *reportCmd) Run(s *cli.Session, cl *client.Client) error {
 	for _, file := range c.Output {
-		if reportFormats[filepath.Ext(file)] == nil {
+		if report.Formats[filepath.Ext(file)] == nil {
 			return cli.UsageError(errors.New("--output: the file name must end in .html, .json or .csv"))
 		}
 	}
@@ -36,13 +32,16 @@ func (c *reportCmd) Run(s *cli.Session, cl *client.Client) error {
 		}
 	}
 	r, err := report.Collect(s.Ctx, cl, report.Request{
-		Vault: c.Vault, TimeRange: c.TimeRange, Verify: func() (audit.Report, error) { return c.verify(s) },
+		Vault: c.Vault, Since: int64(c.Since), Until: int64(c.Until),
+		Verify: func() (audit.Report, error) { return c.verify(s) },
 	})
-	if err != nil {
+	if errors.Is(err, report.ErrEmptyPeriod) {
+		return cli.UsageError(fmt.Errorf("%w: --since must be in the past, and before --until", err))
+	} else if err != nil {
 		return err
 	}
 	for _, file := range c.Output {
-		b, err := reportFormats[filepath.Ext(file)](r)
+		b, err := report.Formats[filepath.Ext(file)](r)
 		if err == nil {
 			err = cli.WritePrivate(file, b)
 		}

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/hizo/hizo/api/client"
+	"github.com/hizo/hizo/api/display"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/cmd/hizo/internal/cli"
 )
@@ -102,7 +103,7 @@ func (c *sinkConfirmCmd) Run(s *cli.Session, cl *client.Client) error {
 		if change.GetId() != c.ID {
 			continue
 		}
-		if err := s.Confirm(cli.Printable(fmt.Sprintf("%s proposes: %s. Confirm?", change.GetProposedBy(),
+		if err := s.Confirm(display.Printable(fmt.Sprintf("%s proposes: %s. Confirm?", change.GetProposedBy(),
 			sinkChangeText(change))), c.Yes); err != nil {
 			return err
 		}

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/hizo/hizo/api/client"
+	"github.com/hizo/hizo/api/display"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/cmd/hizo/internal/cli"
 	"github.com/hizo/hizo/cmd/hizo/internal/rotations"
@@ -91,7 +92,7 @@ func applyRemedies(s *cli.Session, cl *client.Client, values []*hizov1.ReceivedV
 			text, failed := cli.DescribeError(err)
 			did, code = "left to do: "+text, max(code, failed, cli.ExitRejected)
 		}
-		s.Note("%s", cli.Printable(r.GetResource()+": "+did))
+		s.Note("%s", display.Printable(r.GetResource()+": "+did))
 	}
 	if gap != nil {
 		s.Note("left to do: %s", cli.ArchiveAdvice(gap))

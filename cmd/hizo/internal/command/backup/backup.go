@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/hizo/hizo/api/client"
+	"github.com/hizo/hizo/api/display"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/cluster/audit"
 	"github.com/hizo/hizo/cmd/hizo/internal/cli"
@@ -58,10 +59,10 @@ func (listCmd) Run(s *cli.Session, cl *client.Client) error {
 	t := cli.Table{Head: []string{"BACKUP", "CREATED", "SIZE", "AUDIT RECORDS", "UNSEALED BY"}}
 	for _, b := range r.GetBackups() {
 		if b.GetProblem() != "" {
-			t.Add(b.GetName(), "-", sizeText(b.GetSize()), "-", b.GetProblem())
+			t.Add(b.GetName(), "-", display.Size(b.GetSize()), "-", b.GetProblem())
 			continue
 		}
-		t.Add(b.GetName(), cli.FormatTime(b.GetCreatedUnixMs()/1000), sizeText(b.GetSize()),
+		t.Add(b.GetName(), cli.FormatTime(b.GetCreatedUnixMs()/1000), display.Size(b.GetSize()),
 			fmt.Sprint(b.GetAuditRecords()),
 			fmt.Sprintf("%d of %d key holders", b.GetKeyHoldersNeeded(), b.GetKeyHolders()))
 	}
@@ -69,17 +70,6 @@ func (listCmd) Run(s *cli.Session, cl *client.Client) error {
 		s.Note("%s; the listed files are not verified: `hizo backup verify FILE` verifies one", r.GetDestination())
 	}
 	return s.Show(r, t)
-}
-
-// sizeText formats a size in bytes for display.
-func sizeText(n int64) string {
-	switch {
-	case n >= 1<<30:
-		return fmt.Sprintf("%.1f GiB", float64(n)/(1<<30))
-	case n >= 1<<20:
-		return fmt.Sprintf("%.1f MiB", float64(n)/(1<<20))
-	}
-	return fmt.Sprintf("%.1f KiB", float64(n)/(1<<10))
 }
 
 type verifyCmd struct {
@@ -126,7 +116,7 @@ func (c *verifyCmd) Run(s *cli.Session) error {
 		{"signed by", fmt.Sprintf("a majority of the members (%d), over %d records", len(report.State.Signers),
 			report.State.Size)},
 		{"unsealed by", fmt.Sprintf("%d of %d key holders", h.Threshold, h.KeyHolders)},
-		{"size of the state", sizeText(h.Bytes)},
+		{"size of the state", display.Size(h.Bytes)},
 	}
 	behind := uint64(0)
 	if c.Checkpoint != "" {

@@ -11,6 +11,7 @@ import (
 	"github.com/alecthomas/kong"
 
 	"github.com/hizo/hizo/api/client"
+	"github.com/hizo/hizo/api/display"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/cmd/hizo/internal/cli"
 	"github.com/hizo/hizo/cmd/hizo/internal/rotations"
@@ -121,7 +122,7 @@ func rotationTable(r *hizov1.Rotation) cli.Table {
 		}
 		t.Add("  "+option, value)
 	}
-	t.Add("when", rotations.FormatSchedule(r))
+	t.Add("when", display.Schedule(r))
 	t.Add("old value", formatRetirement(r))
 	t.Add("set by", r.GetBy())
 	t.Add("next run", formatNextRun(r))
@@ -176,17 +177,17 @@ func rotationTable(r *hizov1.Rotation) cli.Table {
 
 // formatRetirement describes when the old value of a rotation expires.
 func formatRetirement(r *hizov1.Rotation) string {
-	text := "valid for " + rotations.FormatDuration(r.GetGraceSeconds())
+	text := "valid for " + display.Duration(r.GetGraceSeconds())
 	if r.GetOneValue() {
 		text = "expires when the new one is set, because the account holds one value"
 		if r.GetGraceSeconds() == 0 && !r.GetWaitForConsumers() && !r.GetRevokeIssued() {
 			return text
 		}
-		text += "; the rotation stays open for " + rotations.FormatDuration(r.GetGraceSeconds())
+		text += "; the rotation stays open for " + display.Duration(r.GetGraceSeconds())
 	}
 	if r.GetWaitForConsumers() {
 		text += fmt.Sprintf(" and until its consumers have moved, %s at most",
-			rotations.FormatDuration(r.GetDeadlineSeconds()))
+			display.Duration(r.GetDeadlineSeconds()))
 	}
 	if r.GetRevokeIssued() {
 		text += "; then its leases and its consumers' tokens are revoked"
@@ -206,7 +207,7 @@ func (c *listCmd) Run(s *cli.Session, cl *client.Client) error {
 		if failure == "" && r.GetDryRunFailure() != "" {
 			failure = "dry run: " + r.GetDryRunFailure()
 		}
-		t.Add(r.GetVault()+"/"+r.GetPath(), r.GetTarget(), rotations.FormatSchedule(r), formatNextRun(r), r.GetStage(),
+		t.Add(r.GetVault()+"/"+r.GetPath(), r.GetTarget(), display.Schedule(r), formatNextRun(r), r.GetStage(),
 			cli.OrDash(failure))
 	}
 	return s.ShowResult(l, err, t)

@@ -8,6 +8,7 @@ import (
 	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/client/leases"
 	"github.com/hizo/hizo/api/client/upstreams"
+	"github.com/hizo/hizo/api/display"
 	"github.com/hizo/hizo/api/name"
 	"github.com/hizo/hizo/api/proxy"
 	"github.com/hizo/hizo/cmd/hizo/internal/cli"
@@ -61,7 +62,7 @@ func (c *checkCmd) Run(s *cli.Session, cl *client.Client) error {
 	found, err := p.Check(ctx, r.Fields)
 	if err != nil {
 		return fmt.Errorf("this machine could not log in at the upstream %s: %s", c.Upstream,
-			cli.Printable(err.Error()))
+			display.Printable(err.Error()))
 	}
 	if r.LeaseRole != "" {
 		found = append(found, proxy.Finding{

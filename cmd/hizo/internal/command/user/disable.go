@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/hizo/hizo/api/client"
+	"github.com/hizo/hizo/api/display"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/cmd/hizo/internal/cli"
 	"github.com/hizo/hizo/cmd/hizo/internal/identities"
@@ -63,7 +64,7 @@ func (c *disableCmd) chooseGrants(s *cli.Session, grants []*hizov1.Grant) ([]str
 		return nil, fmt.Errorf("nothing was changed: %s created the grants above, and they still work when %s is disabled. Pass --revoke all, --revoke NAME, or --keep", c.Name, c.Name)
 	}
 	fmt.Fprintf(s.Stderr,
-		"%s created these grants, and they still work when %s is disabled. Which should be revoked? Type all, none, or names: ", cli.Printable(c.Name), cli.Printable(c.Name))
+		"%s created these grants, and they still work when %s is disabled. Which should be revoked? Type all, none, or names: ", display.Printable(c.Name), display.Printable(c.Name))
 	line, err := s.Interruptible(func() ([]byte, error) { return bufio.NewReader(s.Stdin).ReadBytes('\n') })
 	if err != nil {
 		return nil, err

@@ -1,4 +1,5 @@
-// Package report collects the facts for `hizo audit report`, and formats them as HTML, JSON and CSV.
+// Package report collects the facts for the audit report of the CLI and the web UI, and formats them
+// as HTML, JSON and CSV.
 package report
 
 import (
@@ -11,7 +12,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/hizo/hizo/cmd/hizo/internal/cli"
+	"google.golang.org/grpc/status"
+
+	"github.com/hizo/hizo/api/display"
 )
 
 // Report describes one vault in one period. Every format shows the same rows.
@@ -84,9 +87,12 @@ func (s *Section) gap(format string, args ...any) {
 
 // fail records that the section's data could not be read.
 func (s *Section) fail(err error) {
-	s.Status, s.Gaps, s.Summary = Unavailable, []string{err.Error()}, "Could not be read."
+	s.Status, s.Gaps, s.Summary = Unavailable, []string{messageOf(err)}, "Could not be read."
 	s.Rows, s.chart = []Row{}, chart{}
 }
+
+// messageOf returns the text of an error, without the prefix of a gRPC status.
+func messageOf(err error) string { return status.Convert(err).Message() }
 
 // Exceptions returns the number of rows that need attention.
 func (s *Section) Exceptions() (n int) {
@@ -103,7 +109,12 @@ func (r Row) text(column string) string {
 	if r[column] == nil {
 		return ""
 	}
-	return cli.Printable(fmt.Sprint(r[column]))
+	return display.Printable(fmt.Sprint(r[column]))
+}
+
+// Formats maps each file extension to the method that returns the report in that format.
+var Formats = map[string]func(*Report) ([]byte, error){
+	".html": (*Report).HTML, ".json": (*Report).JSON, ".csv": (*Report).CSV,
 }
 
 // JSON returns the report as indented JSON.
@@ -112,7 +123,9 @@ func (r *Report) JSON() ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	return cli.Encode("json", b)
+	var out bytes.Buffer
+	err = json.Indent(&out, append(display.EscapeJSON(b), '\n'), "", "  ")
+	return out.Bytes(), err
 }
 
 // CSV returns the report as one table (RFC 4180) with the columns of all sections. The first row
@@ -141,7 +154,7 @@ func (r *Report) CSV() ([]byte, error) {
 	for _, row := range rows {
 		record := make([]string, len(columns))
 		for i, c := range columns {
-			record[i] = escapeFormula(row.text(c))
+			record[i] = EscapeFormula(row.text(c))
 		}
 		records = append(records, record)
 	}
@@ -150,9 +163,9 @@ func (r *Report) CSV() ([]byte, error) {
 	return b.Bytes(), err
 }
 
-// escapeFormula puts an apostrophe before text that a spreadsheet would evaluate (CWE-1236). It
+// EscapeFormula puts an apostrophe before text that a spreadsheet would evaluate (CWE-1236). It
 // also does so after a semicolon, which separates cells in many locales.
-func escapeFormula(cell string) string {
+func EscapeFormula(cell string) string {
 	parts := strings.Split(cell, ";")
 	for i, part := range parts {
 		if strings.IndexAny(strings.TrimLeft(part, ` "`), "=+-@＝＋－＠") == 0 {
@@ -164,7 +177,15 @@ func escapeFormula(cell string) string {
 
 func (r *Report) period() string { return formatTime(r.Since) + " to " + formatTime(r.Until) }
 
-func formatTime(t time.Time) string { return cli.FormatTime(t.Unix()) }
+func formatTime(t time.Time) string { return formatUnix(t.Unix()) }
+
+// formatUnix formats a Unix time in UTC. It returns "-" for 0.
+func formatUnix(unix int64) string {
+	if unix == 0 {
+		return "-"
+	}
+	return time.Unix(unix, 0).UTC().Format("2006-01-02 15:04:05Z")
+}
 
 // formatDate returns the day of a Unix time in UTC, or "" for 0.
 func formatDate(unix int64) string {
@@ -174,7 +195,7 @@ func formatDate(unix int64) string {
 	return time.Unix(unix, 0).UTC().Format(time.DateOnly)
 }
 
-func formatMilli(ms int64) string { return cli.FormatTime(ms / 1000) }
+func formatMilli(ms int64) string { return formatUnix(ms / 1000) }
 
 // count returns a number with a noun, such as "1 secret" or "2 secrets".
 func count(n int, noun string) string {

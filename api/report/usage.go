@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"github.com/hizo/hizo/api/hizov1"
-	"github.com/hizo/hizo/cmd/hizo/internal/cli"
 )
 
 // tally sums up audit records by resource, principal and action, so that its size does not depend on
@@ -67,7 +66,7 @@ func (c *collector) usage() {
 			// A person who chooses the admin secret of a rotation does not receive its value.
 		default:
 			if released.add(r); r.GetAction() == "reveal" {
-				reveals.add(formatMilli(r.GetTimeUnixMs()), cli.WithVersion(r.GetResource(), r.GetVersion()),
+				reveals.add(formatMilli(r.GetTimeUnixMs()), withVersion(r),
 					r.GetPrincipal(), r.GetClientAddress(), r.GetReason(), r.GetDetail(), r.GetSequence())
 			}
 		}
@@ -103,6 +102,11 @@ func (c *collector) usage() {
 	if gap == nil { // with a gap, a secret without records may have been used
 		c.addUnused(access, released)
 	}
+}
+
+// withVersion returns a record's resource as NAME@VERSION, or as NAME if the record has no version.
+func withVersion(r *hizov1.AuditRecord) string {
+	return strings.TrimSuffix(fmt.Sprintf("%s@%d", r.GetResource(), r.GetVersion()), "@0")
 }
 
 // roleVault finds the vault in the detail of a role change, such as "role Writer in ml/keys".
@@ -141,9 +145,9 @@ func (c *collector) addUnused(s *Section, released tally) {
 // a gap if records of the period may have been pruned.
 func (c *collector) search(q *hizov1.SearchRequest, visit func(*hizov1.AuditRecord)) (*hizov1.AuditGap, error) {
 	// Without --until there is no upper bound, so a slow client clock cannot hide the newest records.
-	q.SinceUnixMs, q.UntilUnixMs = c.Since.UnixMilli(), int64(c.req.Until)
+	q.SinceUnixMs, q.UntilUnixMs = c.Since.UnixMilli(), c.req.Until
 	for {
-		page, err := c.cl.Audit().Search(c.ctx, q)
+		page, err := hizov1.NewAuditServiceClient(c.conn).Search(c.ctx, q)
 		if err != nil {
 			return nil, err
 		}

@@ -8,7 +8,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/hizo/hizo/cmd/hizo/internal/cli"
+	"github.com/hizo/hizo/api/display"
 )
 
 //go:embed style.css
@@ -23,7 +23,7 @@ type page struct{ bytes.Buffer }
 // printf writes trusted markup. It escapes every argument, so the only verb to use is %v.
 func (p *page) printf(markup string, args ...any) {
 	for i, arg := range args {
-		args[i] = html.EscapeString(cli.Printable(fmt.Sprint(arg)))
+		args[i] = html.EscapeString(display.Printable(fmt.Sprint(arg)))
 	}
 	fmt.Fprintf(p, markup, args...)
 }

@@ -10,26 +10,36 @@ import (
 	"strings"
 	"time"
 
-	"github.com/hizo/hizo/api/client"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/hizo/hizo/api/display"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/cluster/audit"
-	"github.com/hizo/hizo/cmd/hizo/internal/cli"
-	"github.com/hizo/hizo/cmd/hizo/internal/rotations"
 )
 
 const (
-	day           = 24 * time.Hour
-	defaultPeriod = 90 * day
-	maxAgeDays    = 90 // an older secret without a rotation is an exception
+	day        = 24 * time.Hour
+	maxAgeDays = 90 // an older secret without a rotation is an exception
 )
+
+// DefaultPeriod is the length of the period if its start is not given.
+const DefaultPeriod = 90 * day
 
 // Request selects what to report on.
 type Request struct {
 	Vault string
-	cli.TimeRange
+	// Since and Until bound the period, in Unix milliseconds. The defaults are 90 days before Until,
+	// and now.
+	Since, Until int64
 	// Verify verifies the cluster's audit log. It returns a *VerifyFailure if the log is invalid.
 	Verify func() (audit.Report, error)
+	OnNode bool // whether a node runs Verify, which makes the verification not independent
 }
+
+// ErrEmptyPeriod means that the period of a Request does not begin in the past, before its end.
+var ErrEmptyPeriod = errors.New("the period is empty")
 
 // VerifyFailure means that the audit log was read and is invalid.
 type VerifyFailure struct{ Err error }
@@ -39,7 +49,7 @@ func (e *VerifyFailure) Error() string { return "NOT VERIFIED: " + e.Err.Error()
 type collector struct {
 	*Report
 	ctx     context.Context
-	cl      *client.Client
+	conn    grpc.ClientConnInterface
 	req     Request
 	secrets []*hizov1.ListSecretsResponse_Item
 	maxAge  time.Duration // the vault's maximum age, or 0
@@ -49,24 +59,24 @@ type collector struct {
 // Collect makes a report. Only the first page of each list is audited, so the number of audit
 // records does not depend on the vault's size. Collect fails if the caller cannot list the vault's
 // secrets. Any other failure is recorded in the section that it affects.
-func Collect(ctx context.Context, cl *client.Client, req Request) (*Report, error) {
-	me, err := cl.Auth().WhoAmI(ctx, &hizov1.WhoAmIRequest{})
+func Collect(ctx context.Context, conn grpc.ClientConnInterface, req Request) (*Report, error) {
+	me, err := hizov1.NewAuthServiceClient(conn).WhoAmI(ctx, &hizov1.WhoAmIRequest{})
 	if err != nil {
 		return nil, err
 	}
 	now := time.Now().UTC()
-	c := &collector{ctx: ctx, cl: cl, req: req, Report: &Report{
+	c := &collector{ctx: ctx, conn: conn, req: req, Report: &Report{
 		Vault: req.Vault, Cluster: me.GetClusterId(), Until: now, Created: now, By: me.GetPrincipal(),
 	}}
-	if req.Until != 0 && int64(req.Until) < now.UnixMilli() {
-		c.Until = time.UnixMilli(int64(req.Until)).UTC()
+	if req.Until != 0 && req.Until < now.UnixMilli() {
+		c.Until = time.UnixMilli(req.Until).UTC()
 	}
-	c.Since = time.UnixMilli(cmp.Or(int64(req.Since), c.Until.Add(-defaultPeriod).UnixMilli())).UTC()
+	c.Since = time.UnixMilli(cmp.Or(req.Since, c.Until.Add(-DefaultPeriod).UnixMilli())).UTC()
 	if !c.Since.Before(c.Until) {
-		return nil, cli.UsageError(errors.New("the period is empty: --since must be in the past, and before --until"))
+		return nil, ErrEmptyPeriod
 	}
 	for list := (&hizov1.ListSecretsRequest{Vault: req.Vault}); ; {
-		page, err := cl.Secrets().List(ctx, list)
+		page, err := hizov1.NewSecretServiceClient(conn).List(ctx, list)
 		if err != nil {
 			return nil, err
 		}
@@ -80,7 +90,7 @@ func Collect(ctx context.Context, cl *client.Client, req Request) (*Report, erro
 	c.permissions()
 	c.usage()
 	c.verification()
-	members, err := cl.Cluster().Members(ctx, &hizov1.MembersRequest{})
+	members, err := hizov1.NewClusterServiceClient(conn).Members(ctx, &hizov1.MembersRequest{})
 	c.seals(members, err)
 	c.backups(members, err)
 	for _, s := range c.Sections {
@@ -112,7 +122,7 @@ func (c *collector) ages() {
 			"expire within 30 days, and "+old+".")
 	rotationOf := map[string]*hizov1.Rotation{}
 	for list := (&hizov1.ListRotationsRequest{Vault: c.Vault, After: new("")}); ; {
-		page, err := c.cl.Rotations().List(c.ctx, list)
+		page, err := hizov1.NewRotationServiceClient(c.conn).List(c.ctx, list)
 		if err != nil {
 			s.fail(err)
 			return
@@ -142,7 +152,7 @@ func (c *collector) ages() {
 		s.chart.bars[bucket].value++
 		schedule, next := "none", ""
 		if r != nil {
-			schedule = r.GetTarget() + ", " + rotations.FormatSchedule(r)
+			schedule = r.GetTarget() + ", " + display.Schedule(r)
 		}
 		if r.GetNextRunUnix() != 0 && !r.GetPaused() {
 			next = formatDate(r.GetNextRunUnix())
@@ -184,7 +194,7 @@ func (c *collector) permissions() {
 			"and a share extends to the other vault's SecurityEngineers and the jobs that they choose.")
 	var secrets []*hizov1.WhoCanResponse_Secret
 	for who := (&hizov1.WhoCanRequest{Resource: c.Vault + "/", After: new("")}); ; {
-		page, err := c.cl.Policies().Who(c.ctx, who)
+		page, err := hizov1.NewPolicyServiceClient(c.conn).Who(c.ctx, who)
 		if err != nil {
 			s.fail(err)
 			return
@@ -272,6 +282,10 @@ func (c *collector) verification() {
 		"Verification checks the cluster's retained log against the trust file, up to the newest signed "+
 			"checkpoint. Later records are not signed yet. Only a checkpoint stored outside the cluster shows "+
 			"whether the log was rolled back.")
+	if c.req.OnNode {
+		s.About += " This report comes from the web UI, so the cluster has verified its own log. " +
+			"`hizo audit report` verifies it independently."
+	}
 	r, err := c.req.Verify()
 	if failure, ok := errors.AsType[*VerifyFailure](err); ok {
 		c.Invalid, s.Summary = failure, "NOT VERIFIED. Do not rely on the sections about the period."
@@ -325,10 +339,10 @@ func (c *collector) backups(members *hizov1.MembersResponse, membersErr error) {
 	s := c.section("backups", "Backups", "backup created bytes exception",
 		"Backups of the whole cluster that were made in the period and are still in the leader's destination. "+
 			"The list comes from the files' headers. It does not show that a restore was tested.")
-	list, err := c.cl.Backups().ListBackups(c.ctx, &hizov1.ListBackupsRequest{})
-	if e, ok := errors.AsType[*client.Error](err); ok && e.Reason == hizov1.ReasonInvalid {
+	list, err := hizov1.NewBackupServiceClient(c.conn).ListBackups(c.ctx, &hizov1.ListBackupsRequest{})
+	if status.Code(err) == codes.InvalidArgument {
 		s.Summary = "No backup destination is configured."
-		s.add("", "", "", err.Error())
+		s.add("", "", "", messageOf(err))
 		return
 	} else if err != nil {
 		s.fail(err)
@@ -349,10 +363,10 @@ func (c *collector) backups(members *hizov1.MembersResponse, membersErr error) {
 	s.Summary = count(n, "backup") + " from the period."
 	switch verified := members.GetVerifiedBackupUnix(); {
 	case membersErr != nil:
-		s.gap("The time of the newest verified backup could not be read: %v", membersErr)
+		s.gap("The time of the newest verified backup could not be read: %s", messageOf(membersErr))
 	case verified == 0:
 		s.add("", "", "", "no backup has been read back and verified")
 	default:
-		s.Summary += " The newest verified backup is of " + cli.FormatTime(verified) + "."
+		s.Summary += " The newest verified backup is of " + formatUnix(verified) + "."
 	}
 }
