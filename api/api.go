@@ -89,7 +89,7 @@ type Config struct {
 // services summarizes which services this node is configured to run, and the state of its web
 // certificate. The summary is part of the node's health report.
 func (c *Config) services() *core.Services {
-	s := &core.Services{Backups: c.Backups != nil, Web: c.Web != nil}
+	s := &core.Services{Backups: c.Backups != nil, Web: c.Web != nil, Version: c.Version}
 	if c.Web == nil || c.Web.Certificate == nil {
 		s.WebServing = s.Web
 		return s

@@ -231,12 +231,19 @@ func (x *ListBackupsRequest) GetAfter() string {
 }
 
 type ListBackupsResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Backups       []*Backup              `protobuf:"bytes,1,rep,name=backups,proto3" json:"backups,omitempty"`
-	Destination   string                 `protobuf:"bytes,2,opt,name=destination,proto3" json:"destination,omitempty"`
-	Next          string                 `protobuf:"bytes,3,opt,name=next,proto3" json:"next,omitempty"` // cursor of the next page; empty on the last page
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state       protoimpl.MessageState `protogen:"open.v1"`
+	Backups     []*Backup              `protobuf:"bytes,1,rep,name=backups,proto3" json:"backups,omitempty"`
+	Destination string                 `protobuf:"bytes,2,opt,name=destination,proto3" json:"destination,omitempty"`
+	Next        string                 `protobuf:"bytes,3,opt,name=next,proto3" json:"next,omitempty"` // cursor of the next page; empty on the last page
+	// The remaining fields describe the leader's configuration.
+	Schedule *KeySchedule `protobuf:"bytes,4,opt,name=schedule,proto3" json:"schedule,omitempty"`                        // unset if backups are created only on request
+	NextUnix *int64       `protobuf:"varint,5,opt,name=next_unix,json=nextUnix,proto3,oneof" json:"next_unix,omitempty"` // when the next scheduled backup is due; in the past if it is overdue
+	// A backup is removed if it is older than `keep_for_seconds` and there are at least `keep` newer
+	// ones. If both are 0, no backup is removed.
+	Keep           *uint32 `protobuf:"varint,6,opt,name=keep,proto3,oneof" json:"keep,omitempty"`
+	KeepForSeconds *int64  `protobuf:"varint,7,opt,name=keep_for_seconds,json=keepForSeconds,proto3,oneof" json:"keep_for_seconds,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *ListBackupsResponse) Reset() {
@@ -290,11 +297,39 @@ func (x *ListBackupsResponse) GetNext() string {
 	return ""
 }
 
+func (x *ListBackupsResponse) GetSchedule() *KeySchedule {
+	if x != nil {
+		return x.Schedule
+	}
+	return nil
+}
+
+func (x *ListBackupsResponse) GetNextUnix() int64 {
+	if x != nil && x.NextUnix != nil {
+		return *x.NextUnix
+	}
+	return 0
+}
+
+func (x *ListBackupsResponse) GetKeep() uint32 {
+	if x != nil && x.Keep != nil {
+		return *x.Keep
+	}
+	return 0
+}
+
+func (x *ListBackupsResponse) GetKeepForSeconds() int64 {
+	if x != nil && x.KeepForSeconds != nil {
+		return *x.KeepForSeconds
+	}
+	return 0
+}
+
 var File_hizov1_backup_proto protoreflect.FileDescriptor
 
 const file_hizov1_backup_proto_rawDesc = "" +
 	"\n" +
-	"\x13hizov1/backup.proto\x12\ahizo.v1\"\x15\n" +
+	"\x13hizov1/backup.proto\x12\ahizo.v1\x1a\x11hizov1/keys.proto\"\x15\n" +
 	"\x13CreateBackupRequest\"\xd0\x02\n" +
 	"\x06Backup\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
@@ -312,11 +347,19 @@ const file_hizov1_backup_proto_rawDesc = "" +
 	"\vdestination\x18\v \x01(\tR\vdestination\"9\n" +
 	"\x12ListBackupsRequest\x12\x19\n" +
 	"\x05after\x18\x01 \x01(\tH\x00R\x05after\x88\x01\x01B\b\n" +
-	"\x06_after\"v\n" +
+	"\x06_after\"\xbe\x02\n" +
 	"\x13ListBackupsResponse\x12)\n" +
 	"\abackups\x18\x01 \x03(\v2\x0f.hizo.v1.BackupR\abackups\x12 \n" +
 	"\vdestination\x18\x02 \x01(\tR\vdestination\x12\x12\n" +
-	"\x04next\x18\x03 \x01(\tR\x04next2\x9d\x01\n" +
+	"\x04next\x18\x03 \x01(\tR\x04next\x120\n" +
+	"\bschedule\x18\x04 \x01(\v2\x14.hizo.v1.KeyScheduleR\bschedule\x12 \n" +
+	"\tnext_unix\x18\x05 \x01(\x03H\x00R\bnextUnix\x88\x01\x01\x12\x17\n" +
+	"\x04keep\x18\x06 \x01(\rH\x01R\x04keep\x88\x01\x01\x12-\n" +
+	"\x10keep_for_seconds\x18\a \x01(\x03H\x02R\x0ekeepForSeconds\x88\x01\x01B\f\n" +
+	"\n" +
+	"_next_unixB\a\n" +
+	"\x05_keepB\x13\n" +
+	"\x11_keep_for_seconds2\x9d\x01\n" +
 	"\rBackupService\x12=\n" +
 	"\fCreateBackup\x12\x1c.hizo.v1.CreateBackupRequest\x1a\x0f.hizo.v1.Backup\x12M\n" +
 	"\vListBackups\x12\x1b.hizo.v1.ListBackupsRequest\x1a\x1c.hizo.v1.ListBackupsResponse\"\x03\x90\x02\x01B(Z&github.com/hizo/hizo/api/hizov1;hizov1b\x06proto3"
@@ -339,18 +382,20 @@ var file_hizov1_backup_proto_goTypes = []any{
 	(*Backup)(nil),              // 1: hizo.v1.Backup
 	(*ListBackupsRequest)(nil),  // 2: hizo.v1.ListBackupsRequest
 	(*ListBackupsResponse)(nil), // 3: hizo.v1.ListBackupsResponse
+	(*KeySchedule)(nil),         // 4: hizo.v1.KeySchedule
 }
 var file_hizov1_backup_proto_depIdxs = []int32{
 	1, // 0: hizo.v1.ListBackupsResponse.backups:type_name -> hizo.v1.Backup
-	0, // 1: hizo.v1.BackupService.CreateBackup:input_type -> hizo.v1.CreateBackupRequest
-	2, // 2: hizo.v1.BackupService.ListBackups:input_type -> hizo.v1.ListBackupsRequest
-	1, // 3: hizo.v1.BackupService.CreateBackup:output_type -> hizo.v1.Backup
-	3, // 4: hizo.v1.BackupService.ListBackups:output_type -> hizo.v1.ListBackupsResponse
-	3, // [3:5] is the sub-list for method output_type
-	1, // [1:3] is the sub-list for method input_type
-	1, // [1:1] is the sub-list for extension type_name
-	1, // [1:1] is the sub-list for extension extendee
-	0, // [0:1] is the sub-list for field type_name
+	4, // 1: hizo.v1.ListBackupsResponse.schedule:type_name -> hizo.v1.KeySchedule
+	0, // 2: hizo.v1.BackupService.CreateBackup:input_type -> hizo.v1.CreateBackupRequest
+	2, // 3: hizo.v1.BackupService.ListBackups:input_type -> hizo.v1.ListBackupsRequest
+	1, // 4: hizo.v1.BackupService.CreateBackup:output_type -> hizo.v1.Backup
+	3, // 5: hizo.v1.BackupService.ListBackups:output_type -> hizo.v1.ListBackupsResponse
+	4, // [4:6] is the sub-list for method output_type
+	2, // [2:4] is the sub-list for method input_type
+	2, // [2:2] is the sub-list for extension type_name
+	2, // [2:2] is the sub-list for extension extendee
+	0, // [0:2] is the sub-list for field type_name
 }
 
 func init() { file_hizov1_backup_proto_init() }
@@ -358,7 +403,9 @@ func file_hizov1_backup_proto_init() {
 	if File_hizov1_backup_proto != nil {
 		return
 	}
+	file_hizov1_keys_proto_init()
 	file_hizov1_backup_proto_msgTypes[2].OneofWrappers = []any{}
+	file_hizov1_backup_proto_msgTypes[3].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

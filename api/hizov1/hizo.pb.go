@@ -7511,11 +7511,14 @@ type Member struct {
 	Level          uint32                 `protobuf:"varint,12,opt,name=level,proto3" json:"level,omitempty"`                                      // highest feature level (protocol version) that the member supports
 	UnreachableMs  int64                  `protobuf:"varint,13,opt,name=unreachable_ms,json=unreachableMs,proto3" json:"unreachable_ms,omitempty"` // time since the leader last heard from the member; 0 if the member is reachable
 	// last Raft index that the member reported as applied; 0 if it has not responded yet
-	AppliedIndex  uint64 `protobuf:"varint,14,opt,name=applied_index,json=appliedIndex,proto3" json:"applied_index,omitempty"`
-	LagMs         int64  `protobuf:"varint,15,opt,name=lag_ms,json=lagMs,proto3" json:"lag_ms,omitempty"` // replication lag; 0 if the member has caught up
-	Working       bool   `protobuf:"varint,16,opt,name=working,proto3" json:"working,omitempty"`          // false if the member is unreachable or quarantined, or its disk is full
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	AppliedIndex              uint64  `protobuf:"varint,14,opt,name=applied_index,json=appliedIndex,proto3" json:"applied_index,omitempty"`
+	LagMs                     int64   `protobuf:"varint,15,opt,name=lag_ms,json=lagMs,proto3" json:"lag_ms,omitempty"`                                                                       // replication lag; 0 if the member has caught up
+	Working                   bool    `protobuf:"varint,16,opt,name=working,proto3" json:"working,omitempty"`                                                                                // false if the member is unreachable or quarantined, or its disk is full
+	Version                   *string `protobuf:"bytes,17,opt,name=version,proto3,oneof" json:"version,omitempty"`                                                                           // build version that the member last reported to the leader
+	CertificateExpiresUnix    *int64  `protobuf:"varint,18,opt,name=certificate_expires_unix,json=certificateExpiresUnix,proto3,oneof" json:"certificate_expires_unix,omitempty"`            // expiry of the certificate of the member's API
+	WebCertificateExpiresUnix *int64  `protobuf:"varint,19,opt,name=web_certificate_expires_unix,json=webCertificateExpiresUnix,proto3,oneof" json:"web_certificate_expires_unix,omitempty"` // unset if the member has reported no web certificate
+	unknownFields             protoimpl.UnknownFields
+	sizeCache                 protoimpl.SizeCache
 }
 
 func (x *Member) Reset() {
@@ -7658,6 +7661,27 @@ func (x *Member) GetWorking() bool {
 		return x.Working
 	}
 	return false
+}
+
+func (x *Member) GetVersion() string {
+	if x != nil && x.Version != nil {
+		return *x.Version
+	}
+	return ""
+}
+
+func (x *Member) GetCertificateExpiresUnix() int64 {
+	if x != nil && x.CertificateExpiresUnix != nil {
+		return *x.CertificateExpiresUnix
+	}
+	return 0
+}
+
+func (x *Member) GetWebCertificateExpiresUnix() int64 {
+	if x != nil && x.WebCertificateExpiresUnix != nil {
+		return *x.WebCertificateExpiresUnix
+	}
+	return 0
 }
 
 type PromoteRequest struct {
@@ -10586,7 +10610,7 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\x0fMembersResponse\x12)\n" +
 	"\amembers\x18\x01 \x03(\v2\x0f.hizo.v1.MemberR\amembers\x125\n" +
 	"\x14verified_backup_unix\x18\x02 \x01(\x03H\x00R\x12verifiedBackupUnix\x88\x01\x01B\x17\n" +
-	"\x15_verified_backup_unix\"\xd9\x03\n" +
+	"\x15_verified_backup_unix\"\xc7\x05\n" +
 	"\x06Member\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1b\n" +
 	"\tpeer_addr\x18\x02 \x01(\tR\bpeerAddr\x12\x1f\n" +
@@ -10606,7 +10630,14 @@ const file_hizov1_hizo_proto_rawDesc = "" +
 	"\x0eunreachable_ms\x18\r \x01(\x03R\runreachableMs\x12#\n" +
 	"\rapplied_index\x18\x0e \x01(\x04R\fappliedIndex\x12\x15\n" +
 	"\x06lag_ms\x18\x0f \x01(\x03R\x05lagMs\x12\x18\n" +
-	"\aworking\x18\x10 \x01(\bR\aworking\"$\n" +
+	"\aworking\x18\x10 \x01(\bR\aworking\x12\x1d\n" +
+	"\aversion\x18\x11 \x01(\tH\x00R\aversion\x88\x01\x01\x12=\n" +
+	"\x18certificate_expires_unix\x18\x12 \x01(\x03H\x01R\x16certificateExpiresUnix\x88\x01\x01\x12D\n" +
+	"\x1cweb_certificate_expires_unix\x18\x13 \x01(\x03H\x02R\x19webCertificateExpiresUnix\x88\x01\x01B\n" +
+	"\n" +
+	"\b_versionB\x1b\n" +
+	"\x19_certificate_expires_unixB\x1f\n" +
+	"\x1d_web_certificate_expires_unix\"$\n" +
 	"\x0ePromoteRequest\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\"#\n" +
 	"\rDemoteRequest\x12\x12\n" +
@@ -11205,6 +11236,7 @@ func file_hizov1_hizo_proto_init() {
 	file_hizov1_hizo_proto_msgTypes[97].OneofWrappers = []any{}
 	file_hizov1_hizo_proto_msgTypes[108].OneofWrappers = []any{}
 	file_hizov1_hizo_proto_msgTypes[110].OneofWrappers = []any{}
+	file_hizov1_hizo_proto_msgTypes[111].OneofWrappers = []any{}
 	file_hizov1_hizo_proto_msgTypes[122].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{

@@ -3,6 +3,8 @@
 package hizov1
 
 var repeatable = map[string]bool{
+	KeyService_ListKeyRotations_FullMethodName:       true,
+	KeyService_KeyHolderShares_FullMethodName:        true,
 	BackupService_ListBackups_FullMethodName:         true,
 	OverviewService_GetOverview_FullMethodName:       true,
 	OverviewService_Find_FullMethodName:              true,
@@ -48,8 +50,6 @@ var repeatable = map[string]bool{
 	IssuerService_ListBindings_FullMethodName:        true,
 	IssuerService_GetBinding_FullMethodName:          true,
 	IssuerService_TestBinding_FullMethodName:         true,
-	KeyService_ListKeyRotations_FullMethodName:       true,
-	KeyService_KeyHolderShares_FullMethodName:        true,
 	LeaseService_ListRoles_FullMethodName:            true,
 	LeaseService_GetRole_FullMethodName:              true,
 	LeaseService_Get_FullMethodName:                  true,

@@ -290,6 +290,7 @@ type Services struct {
 	WebServing      bool                   `protobuf:"varint,3,opt,name=web_serving,json=webServing,proto3" json:"web_serving,omitempty"`                  // the web UI is configured, and has a valid certificate if it needs one
 	WebReloadFailed bool                   `protobuf:"varint,4,opt,name=web_reload_failed,json=webReloadFailed,proto3" json:"web_reload_failed,omitempty"` // the certificate file is unusable; an earlier one may still be in memory
 	WebExpires      int64                  `protobuf:"varint,5,opt,name=web_expires,json=webExpires,proto3" json:"web_expires,omitempty"`                  // expiry of the web certificate in Unix seconds; 0 if there is none
+	Version         string                 `protobuf:"bytes,6,opt,name=version,proto3" json:"version,omitempty"`                                           // build version, only for display
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
@@ -357,6 +358,13 @@ func (x *Services) GetWebExpires() int64 {
 		return x.WebExpires
 	}
 	return 0
+}
+
+func (x *Services) GetVersion() string {
+	if x != nil {
+		return x.Version
+	}
+	return ""
 }
 
 type WantsLeadRequest struct {
@@ -1860,7 +1868,7 @@ const file_peerpb_peer_proto_rawDesc = "" +
 	"\x10snapshot_overdue\x18\x06 \x01(\bR\x0fsnapshotOverdue\x122\n" +
 	"\bservices\x18\a \x01(\v2\x16.hizo.peer.v1.ServicesR\bservices\x12\x1f\n" +
 	"\vlast_forged\x18\b \x01(\x03R\n" +
-	"lastForged\"\xa4\x01\n" +
+	"lastForged\"\xbe\x01\n" +
 	"\bServices\x12\x18\n" +
 	"\abackups\x18\x01 \x01(\bR\abackups\x12\x10\n" +
 	"\x03web\x18\x02 \x01(\bR\x03web\x12\x1f\n" +
@@ -1868,7 +1876,8 @@ const file_peerpb_peer_proto_rawDesc = "" +
 	"webServing\x12*\n" +
 	"\x11web_reload_failed\x18\x04 \x01(\bR\x0fwebReloadFailed\x12\x1f\n" +
 	"\vweb_expires\x18\x05 \x01(\x03R\n" +
-	"webExpires\"\x12\n" +
+	"webExpires\x12\x18\n" +
+	"\aversion\x18\x06 \x01(\tR\aversion\"\x12\n" +
 	"\x10WantsLeadRequest\"&\n" +
 	"\x0eWantsLeadReply\x12\x14\n" +
 	"\x05wants\x18\x01 \x01(\bR\x05wants\"\x11\n" +

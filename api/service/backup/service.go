@@ -22,6 +22,7 @@ type Scheduler interface {
 	Create(ctx context.Context) (fsm.Backup, error)
 	List(ctx context.Context) ([]scheduler.Stored, error)
 	Destination() string
+	Plan(store *fsm.Store) scheduler.Plan
 	LastFailure() *scheduler.Failure
 }
 
@@ -99,7 +100,17 @@ func (s *Service) ListBackups(
 			}
 			return b
 		})
-	return &hizov1.ListBackupsResponse{Backups: items, Destination: s.backups.Destination(), Next: next}, nil
+	plan := s.backups.Plan(res.Store)
+	out := &hizov1.ListBackupsResponse{
+		Backups: items, Destination: s.backups.Destination(), Next: next,
+		Keep: new(uint32(plan.Keep)), KeepForSeconds: new(int64(plan.KeepFor.Seconds())),
+	}
+	if spec := plan.Schedule; !plan.Next.IsZero() {
+		out.NextUnix, out.Schedule = new(plan.Next.Unix()), &hizov1.KeySchedule{
+			EverySeconds: int64(spec.Every.Seconds()), Cron: spec.Cron, Zone: spec.Zone, Window: spec.Window,
+		}
+	}
+	return out, nil
 }
 
 // destinationError converts an error from the backup destination for the client.

@@ -31,6 +31,8 @@ const (
 	voteWait = 5 * time.Second // how long Promote and Demote wait for Raft's configuration to change
 )
 
+const maxVersion = 100 // bytes of a member's build version that are shown
+
 // Members lists the members.
 func (s *Service) Members(ctx context.Context, _ *hizov1.MembersRequest) (*hizov1.MembersResponse, error) {
 	return gate.Read(ctx, s.gate, &gate.Call{
@@ -49,13 +51,24 @@ func (s *Service) Members(ctx context.Context, _ *hizov1.MembersRequest) (*hizov
 }
 
 func memberToProto(st cluster.Status, m cluster.MemberStatus) *hizov1.Member {
-	return &hizov1.Member{
+	out := &hizov1.Member{
 		Id: m.ID, PeerAddr: m.PeerAddr, ClientAddr: m.ClientAddr, KeyFingerprint: keyFingerprint(m.Key),
 		SealKind: m.SealKind, Approved: m.Approved, Quarantined: m.Quarantined, Voter: m.Voter,
 		Leader: m.ID == st.Leader.ID, HoldsShare: m.HasShare, NonVoter: m.NonVoter, Level: m.Level,
 		UnreachableMs: m.UnreachableFor.Milliseconds(), AppliedIndex: m.AppliedIndex, LagMs: m.Behind.Milliseconds(),
 		Working: attention.Working(m),
 	}
+	services := m.Report.GetServices()
+	if services.GetVersion() != "" {
+		out.Version = new(request.Truncate(services.GetVersion(), maxVersion))
+	}
+	if services.GetWebExpires() != 0 {
+		out.WebCertificateExpiresUnix = new(services.GetWebExpires())
+	}
+	if cert, err := cluster.ParseCertificate(m.ClientCert); err == nil {
+		out.CertificateExpiresUnix = new(cert.NotAfter.Unix())
+	}
+	return out
 }
 
 func keyFingerprint(pkix []byte) string {

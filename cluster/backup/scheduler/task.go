@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"github.com/hizo/hizo/cluster"
+	"github.com/hizo/hizo/cluster/schedule"
+	"github.com/hizo/hizo/fsm"
 )
 
 // Intervals used by RunLeaderTask.
@@ -53,4 +55,26 @@ func (s *Scheduler) isDue(n *cluster.Node, began time.Time) bool {
 	}
 	next, ok := s.schedule.Next(time.UnixMilli(last.Verified))
 	return ok && !next.After(now)
+}
+
+// Plan is the schedule and the retention policy of a Scheduler. See Config.
+type Plan struct {
+	Schedule schedule.Spec
+	Next     time.Time // when the next scheduled backup is due; zero if there is none
+	Keep     int
+	KeepFor  time.Duration
+}
+
+// Plan returns the schedule and the retention policy.
+func (s *Scheduler) Plan(store *fsm.Store) Plan {
+	p := Plan{Schedule: s.cfg.Schedule, Keep: s.cfg.Keep, KeepFor: s.cfg.KeepFor}
+	if s.schedule == nil {
+		return p
+	}
+	if last, _ := store.LastBackup(); last.Verified == 0 {
+		p.Next = s.cfg.Clock()
+	} else if next, ok := s.schedule.Next(time.UnixMilli(last.Verified)); ok {
+		p.Next = next
+	}
+	return p
 }
