@@ -10,6 +10,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 )
@@ -26,56 +27,142 @@ func auditorState(t *testing.T, c *Cluster) string {
 	return state
 }
 
-func TestLogShowsAndProves(t *testing.T) {
+// populateAudit adds reveals and denials to the audit log.
+func populateAudit(t *testing.T, c *Cluster) {
+	const long = "ranking/experiments/two-tower-retrieval/2026-q4/offline-evaluation-warehouse-credentials"
+	c.Hizo(t, "vault", "create", "ranking")
+	for secret, reason := range map[string]string{
+		"ranking/clickstream-db": "INC-2291: the nightly export cannot log in", long: "Quarterly access review",
+	} {
+		c.HizoIn(t, sceneValue, "secret", "put", secret, "password=-")
+		c.Hizo(t, "secret", "get", secret, "--field", "password", "--reason", reason)
+	}
+	c.Hizo(t, "workload", "create", "ranking/reranker")
+	token := scene{vault: "ranking", workload: "reranker", claim: "refs/heads/main"}.trust(t, c)
+	if _, err := c.Try("", "run", "--workload-token", token, "-e", "DB=hizo://ranking/clickstream-db#password",
+		"--", "true"); err == nil {
+		t.Fatal("the job got a secret without a grant")
+	}
+}
+
+// saveDownload clicks a link or a button, and returns the path of the file that the browser saves.
+func saveDownload(p *Page, name, pattern string) (file string) {
+	p.t.Helper()
+	dir := p.t.TempDir()
+	p.CDP("Page.setDownloadBehavior", object{"behavior": "allow", "downloadPath": dir}, nil)
+	p.Click(name)
+	p.await(func() error {
+		files, _ := filepath.Glob(filepath.Join(dir, pattern))
+		if len(files) != 1 {
+			return fmt.Errorf("%s has not saved %s", name, pattern)
+		}
+		file = files[0]
+		return nil
+	})
+	return file
+}
+
+func wantInFile(t *testing.T, file string, texts ...string) {
+	t.Helper()
+	content, err := os.ReadFile(file)
+	must(t, err)
+	for _, text := range texts {
+		if !strings.Contains(string(content), text) {
+			t.Errorf("%s lacks %q:\n%.3000s", filepath.Base(file), text, content)
+		}
+	}
+}
+
+func TestAuditLogShowsAndProves(t *testing.T) {
 	c := Shared(t)
 	p, state := c.As(t, "Auditor"), auditorState(t, c)
+	p.Allow("net::ERR_ABORTED")
 	c.Hizo(t, "vault", "create", "ledger")
 	c.HizoIn(t, "canary-of-the-ledger", "secret", "put", "ledger/db", "password=-")
-	p.Click("Log")
+	p.Click("Audit log")
+	p.Click("Releases and denials")
 	p.Type("Resource", "ledger/dv")
 	p.Press("Enter")
 	p.Wait(`did you mean "ledger/db"`)
+	p.Axe()
 	p.Type("Resource", "ledger/db")
 	p.Press("Enter")
-	p.Wait("No record matches") // the search lists only released values and denials, not puts
-	p.Wait("where the log begins")
+	p.Wait("No record matches") // a put is neither a release nor a denial
 	c.Hizo(t, "secret", "get", "ledger/db", "--field", "password", "--reason", "<b>the yearly review</b>")
 	p.Wait("ledger/db@1")
-	p.Click("Everything")
-	p.Until(`document.querySelectorAll("#tail tbody tr").length == 2`)
-
-	p.Click("css=#tail td a")
+	p.Click("All")
+	p.Click("24 hours")
+	const actions = `[...document.querySelectorAll("#records tbody code")].map(e => e.innerText).join()`
+	p.Until(actions + ` == "reveal,put"`)
+	p.Click("Export")
+	wantInFile(t, saveDownload(p, "Matching records as CSV", "*.csv"), ",put,ledger/db,", "<b>the yearly review</b>")
+	p.Press("Escape")
+	p.Click("Time")
+	p.Until(actions + ` == "put,reveal"`)
+	p.Click("Custom")
+	p.Eval(locate("input", "until")+`.value = "2001-01-01T00:00"`, nil)
+	p.Eval(locate("input", "since")+`.value = ""`, nil)
+	p.Axe()
+	p.Click("Apply")
+	p.Wait("No record matches")
+	p.Click("All time")
+	p.Click("css=#records tr:last-child td a")
 	p.Wait("<b>the yearly review</b>")
 	if !*full { // use an old record, because the next checkpoint takes up to ten seconds
-		p.Go("/log/record?sequence=1")
+		p.Go("/audit/record?sequence=1")
 	}
 	p.Wait("A checkpoint covers this record")
-	p.Click("Check the proof")
+	p.Click("Verify proof")
 	p.Wait("Not proven. Choose the state file")
 	p.Upload("State file", state)
-	p.Click("Check the proof")
+	p.Click("Verify proof")
 	p.Wait("Proven: ")
 	p.Axe()
-	p.Screenshot("log-proof")
+	p.Screenshot("audit-proof")
 
-	saved := func(link string) string {
-		file := t.TempDir() + "/saved"
-		must(t, os.WriteFile(file, []byte(p.read("fetch("+locate("a", link)+".href).then(r => r.text())")), 0o600))
-		return file
-	}
-	proof := saved("Save the proof")
-	p.Click("Log")
-	if note, _ := os.ReadFile(saved("Keep the checkpoint")); !strings.HasPrefix(string(note), "hizo/") ||
-		!strings.Contains(string(note), "\n— n") {
-		t.Errorf("the checkpoint: %q", note)
-	}
-	c.Hizo(t, "audit", "verify", saved("Export the log"), "--trust", c.Dir+"/trust")
+	proof := saveDownload(p, "Download the proof", "proof-*.json")
+	p.Click("Audit log")
+	p.Click("Export")
+	p.Axe()
+	wantInFile(t, saveDownload(p, "Signed checkpoint", "checkpoint-*.txt"), "hizo/", "\n— n")
+	c.Hizo(t, "audit", "verify", saveDownload(p, "Whole log", "audit.jsonl"), "--trust", c.Dir+"/trust")
 
 	openChecker(t, c, p)
 	p.Upload("Proof file", proof)
 	p.Upload("State file", state)
 	p.Click("Check the proof")
 	p.Wait("Proven: ")
+}
+
+func TestAuditReportDownload(t *testing.T) {
+	c := Shared(t)
+	populateAudit(t, c)
+	auditorState(t, c) // waits for a checkpoint
+	p := c.As(t, "Auditor")
+	p.Allow("net::ERR_ABORTED")
+	p.Click("Audit log")
+	p.Screenshot("audit")
+	p.Click("Audit report")
+	p.Type("Vault", "ranking")
+	p.Type("trust", "not the trust file")
+	p.Click("Download report")
+	p.Wait("This is not the trust file")
+	p.Upload("Choose the trust file", c.Dir+"/trust")
+	p.Until(`document.querySelector("#audit-trust").value`)
+	p.Axe()
+	p.Screenshot("audit-report")
+	wantInFile(t, saveDownload(p, "Download report", "audit-report-ranking-*.html"),
+		"Audit report: vault ranking", "INC-2291", "workload/ranking/reranker", "records verified", "its own log")
+	p.AtMostClicks(5)
+
+	// The trust file of another cluster must not pass.
+	words := strings.Fields(c.file("trust"))
+	p.Type("trust", words[0]+" "+words[1]+" "+strings.Repeat("0", len(words[2])))
+	wantInFile(t, saveDownload(p, "Download report", "*.html"), "NOT VERIFIED")
+
+	p.Go("/audit?vault=ranking")
+	p.Wait("Denied")
+	p.Screenshot("audit-vault")
 }
 
 func openChecker(t *testing.T, c *Cluster, p *Page) {

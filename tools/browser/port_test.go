@@ -44,11 +44,11 @@ func TestOtherSitesCanOnlyLink(t *testing.T) {
 		p.Go(site)
 		p.Until(`frames.length == 1`)
 		p.Eval(`fetch("`+c.URL+
-			`/cluster/backup", {method: "POST", mode: "no-cors", credentials: "include"}).catch(() => {})`, nil)
+			`/backups/create", {method: "POST", mode: "no-cors", credentials: "include"}).catch(() => {})`, nil)
 		p.Click("Send")
 		p.Wait("Other sites may only link")
 		for path, text := range map[string]string{
-			"/log/export": "You are not logged in", "/cluster": "Another site has sent you here",
+			"/audit/export": "You are not logged in", "/cluster": "Another site has sent you here",
 		} {
 			p.Go(site)
 			p.Eval(`setTimeout(() => location = "`+c.URL+path+`")`, nil)

@@ -40,7 +40,7 @@ var (
 		{"Access control", "Users", "/users", "user", reviewers, true},
 		{"Access control", "Workloads", "/workloads", "box", reviewers, true},
 		{"Access control", "Policies", "/policies", "shield", reviewers, false},
-		{"Access control", "Audit log", "/audit", "log", []string{policy.Auditor}, false},
+		{"Access control", "Audit log", "/audit", "log", []string{policy.Auditor}, true},
 		{"Operations", "Cluster", "/cluster", "nodes", operators, false},
 		{"Operations", "Backups", "/backups", "save", operators, false},
 	}
