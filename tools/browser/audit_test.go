@@ -38,7 +38,7 @@ func populateAudit(t *testing.T, c *Cluster) {
 		c.Hizo(t, "secret", "get", secret, "--field", "password", "--reason", reason)
 	}
 	c.Hizo(t, "workload", "create", "ranking/reranker")
-	token := scene{vault: "ranking", workload: "reranker", claim: "refs/heads/main"}.trust(t, c)
+	token := scene{vault: "ranking", workload: "reranker"}.trust(t, c)
 	if _, err := c.Try("", "run", "--workload-token", token, "-e", "DB=hizo://ranking/clickstream-db#password",
 		"--", "true"); err == nil {
 		t.Fatal("the job got a secret without a grant")
