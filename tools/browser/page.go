@@ -278,7 +278,8 @@ func (p *Page) Click(name string) {
 	p.await(func() error {
 		return p.eval(`{
 			const e = `+locate("a, button, summary, label", name)+`;
-			e.scrollIntoView({block: "center", behavior: "instant"});
+			// A menu follows its button only in the frame after a scroll, so its position would be wrong.
+			if (!e.closest(".actions:popover-open")) e.scrollIntoView({block: "center", behavior: "instant"});
 			const r = e.getClientRects()[0], x = r.x + r.width / 2, y = r.y + r.height / 2;
 			if (!e.contains(document.elementFromPoint(x, y))) throw Error("another element covers " + e.outerHTML);
 			({x, y});
