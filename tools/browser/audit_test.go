@@ -91,7 +91,7 @@ func TestAuditLogShowsAndProves(t *testing.T) {
 	c.Hizo(t, "secret", "get", "ledger/db", "--field", "password", "--reason", "<b>the yearly review</b>")
 	p.Wait("ledger/db@1")
 	p.Click("All")
-	p.Click("24 hours")
+	p.Click("24 h")
 	const actions = `[...document.querySelectorAll("#records tbody code")].map(e => e.innerText).join()`
 	p.Until(actions + ` == "reveal,put"`)
 	p.Click("Export")

@@ -23,7 +23,7 @@ var queryKeys = []string{"vault", "principal", "action", "resource", "filter", "
 var ages = []struct {
 	key, label string
 	age        time.Duration
-}{{"1h", "1 hour", time.Hour}, {"24h", "24 hours", day}, {"7d", "7 days", 7 * day}, {"30d", "30 days", 30 * day}}
+}{{"1h", "1 h", time.Hour}, {"24h", "24 h", day}, {"7d", "7 d", 7 * day}, {"30d", "30 d", 30 * day}}
 
 // queryOf returns the parameters that select records, as alternating names and values.
 func queryOf(r *frame.Request) (pairs []string) {

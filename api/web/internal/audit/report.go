@@ -38,7 +38,7 @@ func loadReportForm(r *frame.Request) (frame.Page, error) {
 		v.Vault = r.Get("vault")
 	}
 	return frame.Page{
-		Title: "Audit report", Subtitle: "Secret ages, permissions, accesses, denials and backups", Data: v,
+		Title: "Audit report", Subtitle: "Permissions, accesses and secret ages", Data: v,
 		Commands: []string{
 			frame.Command("hizo audit report", cmp.Or(v.Vault, "VAULT"), "--trust", "trust.txt", "-o", "report.html"),
 		},
