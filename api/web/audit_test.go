@@ -33,7 +33,9 @@ var auditPages = []pageCase{
 	{"audrey", "/audit", []string{"Audit report", "user/audrey", "Searched back to"}},
 	{"audrey", "/audit?vault=a&action=put&since=24h", []string{"a/db", "--resource a/ --since 24h"}},
 	{"audrey", "/audit?vault=b&action=put", []string{"No record matches", "!a/db"}},
-	{"audrey", "/audit?until=2001-01-01T00:00&dialog=audit-range", []string{"No record matches", `value="2001-01-01T00:00"`}},
+	{"audrey", "/audit?until=2001-01-01T00:00&dialog=audit-range", []string{
+		"No record matches", `value="2001-01-01T00:00"`,
+	}},
 	{"audrey", "/audit/record?sequence=1", []string{"Inclusion proof", "/assets/checker.js"}},
 	{"audrey", "/audit?vault=b&dialog=audit-report", []string{"<option>a<", "<option selected>b<", "Trust file"}},
 	{"lena", "/account?dialog=audit-report", []string{"<option>a<", "!<option>b<", "need the role Auditor"}},

@@ -33,7 +33,8 @@ func (d *download) Write(p []byte) (int, error) {
 	if !d.begun {
 		d.begun = true
 		d.w.Header().Set("Content-Type", "application/octet-stream")
-		d.w.Header().Set("Content-Disposition", mime.FormatMediaType("attachment", map[string]string{"filename": d.name}))
+		d.w.Header().Set("Content-Disposition",
+			mime.FormatMediaType("attachment", map[string]string{"filename": d.name}))
 	}
 	n, err := d.w.Write(p)
 	return n, cmp.Or(err, http.NewResponseController(d.w).Flush())
@@ -117,7 +118,8 @@ var recordFormats = map[string]struct {
 }{
 	"jsonl": {"", encodeJSON},
 	"csv": {
-		"record,time,principal,action,resource,version,decision,outcome,count,detail,policies,address,reason\n", encodeCSV,
+		"record,time,principal,action,resource,version,decision,outcome,count,detail,policies,address,reason\n",
+		encodeCSV,
 	},
 }
 

@@ -94,7 +94,9 @@ func (v *logView) addControls(r *frame.Request) {
 	for _, f := range [][2]string{
 		{"", "All"}, {"releases", "Releases and denials"}, {"denied", "Denied"}, {"failed", "Failed"},
 	} {
-		v.Filters = append(v.Filters, frame.Link{Text: f[1], URL: v.Where("filter", f[0]), Current: r.Get("filter") == f[0]})
+		v.Filters = append(v.Filters, frame.Link{
+			Text: f[1], URL: v.Where("filter", f[0]), Current: r.Get("filter") == f[0],
+		})
 	}
 	preset := func(key, label string) frame.Link {
 		return frame.Link{

@@ -96,7 +96,9 @@ func findUnproven(r *frame.Request, sequence uint64, proveErr error) (recordView
 	}
 	v.Due = v.Record.Unix() + checkpointEvery + 1
 	for _, p := range found.Records[1:] {
-		v.Parts = append(v.Parts, audit.Part{Action: p.Action, Resource: p.Resource, Version: p.Version, Detail: p.Detail})
+		v.Parts = append(v.Parts, audit.Part{
+			Action: p.Action, Resource: p.Resource, Version: p.Version, Detail: p.Detail,
+		})
 	}
 	return v, nil
 }

@@ -45,12 +45,14 @@ var changes = []change{{
 	applies: func(m *hizov1.Member) bool { return !m.NonVoter && m.Approved },
 }, {
 	Key: "lift", Label: "Lift quarantine", role: policy.SecurityEngineer, command: "hizo cluster quarantine --lift",
-	Consequence: "The node gets access to the cluster's keys again. Continue only if you know that it is not compromised.",
-	done:        "The quarantine of %s is lifted.", applies: func(m *hizov1.Member) bool { return m.Quarantined },
+	Consequence: "The node gets access to the cluster's keys again. " +
+		"Continue only if you know that it is not compromised.",
+	done: "The quarantine of %s is lifted.", applies: func(m *hizov1.Member) bool { return m.Quarantined },
 }, {
 	Key: "quarantine", Label: "Quarantine", role: policy.Operator, command: "hizo cluster quarantine", Destructive: true,
-	Consequence: "The node loses access to the cluster's keys immediately. Only a SecurityEngineer can lift the quarantine.",
-	done:        "%s is quarantined.", applies: func(m *hizov1.Member) bool { return !m.Quarantined },
+	Consequence: "The node loses access to the cluster's keys immediately. " +
+		"Only a SecurityEngineer can lift the quarantine.",
+	done: "%s is quarantined.", applies: func(m *hizov1.Member) bool { return !m.Quarantined },
 }, {
 	Key: "remove", Label: "Remove", role: policy.Operator, command: "hizo cluster remove", Destructive: true,
 	Consequence: "The node leaves the cluster permanently, and the root key is rotated. " +
@@ -138,15 +140,18 @@ func markField(err error, fallback string) error {
 }
 
 func loadAddNode(*frame.Request) (frame.Page, error) {
-	return frame.Page{Title: "Add node", Commands: []string{"hizo cluster join-token --node NAME --fingerprint HEX"}}, nil
+	return frame.Page{
+		Title: "Add node", Commands: []string{"hizo cluster join-token --node NAME --fingerprint HEX"},
+	}, nil
 }
 
 func createJoinToken(r *frame.Request) (frame.Outcome, error) {
 	token, err := hizov1.NewClusterServiceClient(r.Conn).CreateJoinToken(r.Ctx, &hizov1.JoinTokenRequest{
 		Node: r.Get("node"), KeyFingerprint: r.Get("fingerprint"), NonVoter: r.Get("non-voter") != "",
 	})
-	return frame.Outcome{Value: token.GetToken(), Message: "Within an hour, write this token to the file `join.token_file` of " +
-		r.Get("node") + ". The node then joins, and a SecurityEngineer must approve it."}, markField(err, "node")
+	message := "Within an hour, write this token to the file `join.token_file` of " + r.Get("node") +
+		". The node then joins, and a SecurityEngineer must approve it."
+	return frame.Outcome{Value: token.GetToken(), Message: message}, markField(err, "node")
 }
 
 // clusterName returns the text that the user must type to seal the cluster.
@@ -166,7 +171,8 @@ func seal(r *frame.Request) (frame.Outcome, error) {
 		return frame.Outcome{}, err
 	}
 	if r.Get("cluster") != name {
-		return frame.Outcome{}, frame.InvalidField("cluster", "This cluster is named "+name+". Type that name to seal it.")
+		return frame.Outcome{}, frame.InvalidField("cluster",
+			"This cluster is named "+name+". Type that name to seal it.")
 	}
 	_, err = hizov1.NewClusterServiceClient(r.Conn).Seal(r.Ctx, &hizov1.SealRequest{})
 	return frame.Outcome{Go: "/login"}, err

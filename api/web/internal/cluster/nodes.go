@@ -100,7 +100,7 @@ func loadCluster(r *frame.Request) (page frame.Page, err error) {
 		return page, err
 	}
 	for _, m := range members.GetMembers() {
-		v.Nodes = append(v.Nodes, node{Member: m, Problem: problemOf(v.Problems, m.Id), Changes: changeLinks(r.Viewer, m)})
+		v.Nodes = append(v.Nodes, node{m, problemOf(v.Problems, m.Id), changeLinks(r.Viewer, m)})
 	}
 	v.Keys, err = loadKeys(r)
 	return frame.Page{Title: "Cluster", Data: v, Commands: []string{
