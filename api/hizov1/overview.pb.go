@@ -26,7 +26,11 @@ const (
 )
 
 type GetOverviewRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// If set, the response covers only this vault, and no topic that concerns the whole cluster. A
+	// vault that the caller cannot see gives the same response as one that does not exist.
+	Vault         string `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"`
+	WithSummary   bool   `protobuf:"varint,2,opt,name=with_summary,json=withSummary,proto3" json:"with_summary,omitempty"` // also return `summary`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -61,6 +65,20 @@ func (*GetOverviewRequest) Descriptor() ([]byte, []int) {
 	return file_hizov1_overview_proto_rawDescGZIP(), []int{0}
 }
 
+func (x *GetOverviewRequest) GetVault() string {
+	if x != nil {
+		return x.Vault
+	}
+	return ""
+}
+
+func (x *GetOverviewRequest) GetWithSummary() bool {
+	if x != nil {
+		return x.WithSummary
+	}
+	return false
+}
+
 type GetOverviewResponse struct {
 	state   protoimpl.MessageState      `protogen:"open.v1"`
 	Items   []*GetOverviewResponse_Item `protobuf:"bytes,1,rep,name=items,proto3" json:"items,omitempty"`      // at most 20 of each kind
@@ -73,8 +91,9 @@ type GetOverviewResponse struct {
 	Unavailable []string `protobuf:"bytes,4,rep,name=unavailable,proto3" json:"unavailable,omitempty"`
 	// Topics that the caller is not allowed to see completely. One of: cluster, node, rotation,
 	// lease, pipeline, vault, key, backup, sink, checkpoint, issuer, access, denials, secret.
-	Hidden        []string `protobuf:"bytes,6,rep,name=hidden,proto3" json:"hidden,omitempty"`
-	TimeUnix      int64    `protobuf:"varint,5,opt,name=time_unix,json=timeUnix,proto3" json:"time_unix,omitempty"`
+	Hidden        []string         `protobuf:"bytes,6,rep,name=hidden,proto3" json:"hidden,omitempty"`
+	TimeUnix      int64            `protobuf:"varint,5,opt,name=time_unix,json=timeUnix,proto3" json:"time_unix,omitempty"`
+	Summary       *OverviewSummary `protobuf:"bytes,7,opt,name=summary,proto3" json:"summary,omitempty"` // set only if the request has `with_summary`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -151,6 +170,125 @@ func (x *GetOverviewResponse) GetTimeUnix() int64 {
 	return 0
 }
 
+func (x *GetOverviewResponse) GetSummary() *OverviewSummary {
+	if x != nil {
+		return x.Summary
+	}
+	return nil
+}
+
+// OverviewSummary describes the objects that the caller may list, and how they are used.
+type OverviewSummary struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	VaultCount    uint32                 `protobuf:"varint,1,opt,name=vault_count,json=vaultCount,proto3" json:"vault_count,omitempty"`
+	SecretCount   uint32                 `protobuf:"varint,2,opt,name=secret_count,json=secretCount,proto3" json:"secret_count,omitempty"`
+	PipelineCount uint32                 `protobuf:"varint,3,opt,name=pipeline_count,json=pipelineCount,proto3" json:"pipeline_count,omitempty"`
+	// The last 24 hours, ending with the current one. They cover the vaults in which the caller is a
+	// SecurityEngineer or an Auditor. The list is empty for other callers.
+	Hours  []*OverviewSummary_Hour `protobuf:"bytes,4,rep,name=hours,proto3" json:"hours,omitempty"`
+	HasRun bool                    `protobuf:"varint,5,opt,name=has_run,json=hasRun,proto3" json:"has_run,omitempty"` // whether a job has ever used one of the vaults that `hours` covers
+	// Each of the following lists has at most 6 entries.
+	Rotations     []*OverviewSummary_Rotation `protobuf:"bytes,6,rep,name=rotations,proto3" json:"rotations,omitempty"` // those in progress, then the next scheduled ones
+	Expiries      []*OverviewSummary_Date     `protobuf:"bytes,7,rep,name=expiries,proto3" json:"expiries,omitempty"`   // the next secrets in which a field expires
+	Newest        []*OverviewSummary_Date     `protobuf:"bytes,8,rep,name=newest,proto3" json:"newest,omitempty"`       // the most recently created secrets
+	Pipelines     []*OverviewSummary_Pipeline `protobuf:"bytes,9,rep,name=pipelines,proto3" json:"pipelines,omitempty"` // those that the caller may run come first
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *OverviewSummary) Reset() {
+	*x = OverviewSummary{}
+	mi := &file_hizov1_overview_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *OverviewSummary) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*OverviewSummary) ProtoMessage() {}
+
+func (x *OverviewSummary) ProtoReflect() protoreflect.Message {
+	mi := &file_hizov1_overview_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use OverviewSummary.ProtoReflect.Descriptor instead.
+func (*OverviewSummary) Descriptor() ([]byte, []int) {
+	return file_hizov1_overview_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *OverviewSummary) GetVaultCount() uint32 {
+	if x != nil {
+		return x.VaultCount
+	}
+	return 0
+}
+
+func (x *OverviewSummary) GetSecretCount() uint32 {
+	if x != nil {
+		return x.SecretCount
+	}
+	return 0
+}
+
+func (x *OverviewSummary) GetPipelineCount() uint32 {
+	if x != nil {
+		return x.PipelineCount
+	}
+	return 0
+}
+
+func (x *OverviewSummary) GetHours() []*OverviewSummary_Hour {
+	if x != nil {
+		return x.Hours
+	}
+	return nil
+}
+
+func (x *OverviewSummary) GetHasRun() bool {
+	if x != nil {
+		return x.HasRun
+	}
+	return false
+}
+
+func (x *OverviewSummary) GetRotations() []*OverviewSummary_Rotation {
+	if x != nil {
+		return x.Rotations
+	}
+	return nil
+}
+
+func (x *OverviewSummary) GetExpiries() []*OverviewSummary_Date {
+	if x != nil {
+		return x.Expiries
+	}
+	return nil
+}
+
+func (x *OverviewSummary) GetNewest() []*OverviewSummary_Date {
+	if x != nil {
+		return x.Newest
+	}
+	return nil
+}
+
+func (x *OverviewSummary) GetPipelines() []*OverviewSummary_Pipeline {
+	if x != nil {
+		return x.Pipelines
+	}
+	return nil
+}
+
 type FindSecretsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Vault string                 `protobuf:"bytes,1,opt,name=vault,proto3" json:"vault,omitempty"` // empty means all vaults
@@ -172,7 +310,7 @@ type FindSecretsRequest struct {
 
 func (x *FindSecretsRequest) Reset() {
 	*x = FindSecretsRequest{}
-	mi := &file_hizov1_overview_proto_msgTypes[2]
+	mi := &file_hizov1_overview_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -184,7 +322,7 @@ func (x *FindSecretsRequest) String() string {
 func (*FindSecretsRequest) ProtoMessage() {}
 
 func (x *FindSecretsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_overview_proto_msgTypes[2]
+	mi := &file_hizov1_overview_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -197,7 +335,7 @@ func (x *FindSecretsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindSecretsRequest.ProtoReflect.Descriptor instead.
 func (*FindSecretsRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_overview_proto_rawDescGZIP(), []int{2}
+	return file_hizov1_overview_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *FindSecretsRequest) GetVault() string {
@@ -270,7 +408,7 @@ type FindSecretsResponse struct {
 
 func (x *FindSecretsResponse) Reset() {
 	*x = FindSecretsResponse{}
-	mi := &file_hizov1_overview_proto_msgTypes[3]
+	mi := &file_hizov1_overview_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -282,7 +420,7 @@ func (x *FindSecretsResponse) String() string {
 func (*FindSecretsResponse) ProtoMessage() {}
 
 func (x *FindSecretsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_overview_proto_msgTypes[3]
+	mi := &file_hizov1_overview_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -295,7 +433,7 @@ func (x *FindSecretsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindSecretsResponse.ProtoReflect.Descriptor instead.
 func (*FindSecretsResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_overview_proto_rawDescGZIP(), []int{3}
+	return file_hizov1_overview_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *FindSecretsResponse) GetItems() []*FindSecretsResponse_Item {
@@ -338,7 +476,7 @@ type FindRequest struct {
 	// Words that must all occur in a name, ignoring case. The limit is 200 bytes. The text is stored
 	// encrypted in the audit record.
 	Text          string `protobuf:"bytes,1,opt,name=text,proto3" json:"text,omitempty"`
-	Kind          string `protobuf:"bytes,2,opt,name=kind,proto3" json:"kind,omitempty"`   // Empty or one of: identity, pipeline, secret. Empty means all.
+	Kind          string `protobuf:"bytes,2,opt,name=kind,proto3" json:"kind,omitempty"`   // Empty or one of: identity, pipeline, policy, secret. Empty means all.
 	After         string `protobuf:"bytes,3,opt,name=after,proto3" json:"after,omitempty"` // pagination cursor: the `next` field of the previous response
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -346,7 +484,7 @@ type FindRequest struct {
 
 func (x *FindRequest) Reset() {
 	*x = FindRequest{}
-	mi := &file_hizov1_overview_proto_msgTypes[4]
+	mi := &file_hizov1_overview_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -358,7 +496,7 @@ func (x *FindRequest) String() string {
 func (*FindRequest) ProtoMessage() {}
 
 func (x *FindRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_overview_proto_msgTypes[4]
+	mi := &file_hizov1_overview_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -371,7 +509,7 @@ func (x *FindRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindRequest.ProtoReflect.Descriptor instead.
 func (*FindRequest) Descriptor() ([]byte, []int) {
-	return file_hizov1_overview_proto_rawDescGZIP(), []int{4}
+	return file_hizov1_overview_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *FindRequest) GetText() string {
@@ -407,7 +545,7 @@ type FindResponse struct {
 
 func (x *FindResponse) Reset() {
 	*x = FindResponse{}
-	mi := &file_hizov1_overview_proto_msgTypes[5]
+	mi := &file_hizov1_overview_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -419,7 +557,7 @@ func (x *FindResponse) String() string {
 func (*FindResponse) ProtoMessage() {}
 
 func (x *FindResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_overview_proto_msgTypes[5]
+	mi := &file_hizov1_overview_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -432,7 +570,7 @@ func (x *FindResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindResponse.ProtoReflect.Descriptor instead.
 func (*FindResponse) Descriptor() ([]byte, []int) {
-	return file_hizov1_overview_proto_rawDescGZIP(), []int{5}
+	return file_hizov1_overview_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *FindResponse) GetItems() []*FindResponse_Item {
@@ -484,7 +622,7 @@ type GetOverviewResponse_Item struct {
 
 func (x *GetOverviewResponse_Item) Reset() {
 	*x = GetOverviewResponse_Item{}
-	mi := &file_hizov1_overview_proto_msgTypes[6]
+	mi := &file_hizov1_overview_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -496,7 +634,7 @@ func (x *GetOverviewResponse_Item) String() string {
 func (*GetOverviewResponse_Item) ProtoMessage() {}
 
 func (x *GetOverviewResponse_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_overview_proto_msgTypes[6]
+	mi := &file_hizov1_overview_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -554,6 +692,259 @@ func (x *GetOverviewResponse_Item) GetCommand() string {
 	return ""
 }
 
+// Hour holds counts of audit records. An access counts in the vault of its resource. A denial
+// counts in a workload's own vault, or in the resource's vault if the user has a role in that
+// vault. Other denials are included only for cluster-wide roles, if the request names no vault.
+type OverviewSummary_Hour struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	StartUnix     int64                  `protobuf:"varint,1,opt,name=start_unix,json=startUnix,proto3" json:"start_unix,omitempty"`
+	Accesses      uint64                 `protobuf:"varint,2,opt,name=accesses,proto3" json:"accesses,omitempty"` // values that were revealed or given to jobs, including leases
+	Reveals       uint64                 `protobuf:"varint,3,opt,name=reveals,proto3" json:"reveals,omitempty"`   // those of the accesses that showed a value to a person
+	Denials       uint64                 `protobuf:"varint,4,opt,name=denials,proto3" json:"denials,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *OverviewSummary_Hour) Reset() {
+	*x = OverviewSummary_Hour{}
+	mi := &file_hizov1_overview_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *OverviewSummary_Hour) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*OverviewSummary_Hour) ProtoMessage() {}
+
+func (x *OverviewSummary_Hour) ProtoReflect() protoreflect.Message {
+	mi := &file_hizov1_overview_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use OverviewSummary_Hour.ProtoReflect.Descriptor instead.
+func (*OverviewSummary_Hour) Descriptor() ([]byte, []int) {
+	return file_hizov1_overview_proto_rawDescGZIP(), []int{2, 0}
+}
+
+func (x *OverviewSummary_Hour) GetStartUnix() int64 {
+	if x != nil {
+		return x.StartUnix
+	}
+	return 0
+}
+
+func (x *OverviewSummary_Hour) GetAccesses() uint64 {
+	if x != nil {
+		return x.Accesses
+	}
+	return 0
+}
+
+func (x *OverviewSummary_Hour) GetReveals() uint64 {
+	if x != nil {
+		return x.Reveals
+	}
+	return 0
+}
+
+func (x *OverviewSummary_Hour) GetDenials() uint64 {
+	if x != nil {
+		return x.Denials
+	}
+	return 0
+}
+
+// Date is a secret, and the time of an event.
+type OverviewSummary_Date struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"` // VAULT/PATH
+	TimeUnix      int64                  `protobuf:"varint,2,opt,name=time_unix,json=timeUnix,proto3" json:"time_unix,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *OverviewSummary_Date) Reset() {
+	*x = OverviewSummary_Date{}
+	mi := &file_hizov1_overview_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *OverviewSummary_Date) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*OverviewSummary_Date) ProtoMessage() {}
+
+func (x *OverviewSummary_Date) ProtoReflect() protoreflect.Message {
+	mi := &file_hizov1_overview_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use OverviewSummary_Date.ProtoReflect.Descriptor instead.
+func (*OverviewSummary_Date) Descriptor() ([]byte, []int) {
+	return file_hizov1_overview_proto_rawDescGZIP(), []int{2, 1}
+}
+
+func (x *OverviewSummary_Date) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *OverviewSummary_Date) GetTimeUnix() int64 {
+	if x != nil {
+		return x.TimeUnix
+	}
+	return 0
+}
+
+type OverviewSummary_Rotation struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Name     string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"` // VAULT/PATH
+	Target   string                 `protobuf:"bytes,2,opt,name=target,proto3" json:"target,omitempty"`
+	NextUnix int64                  `protobuf:"varint,3,opt,name=next_unix,json=nextUnix,proto3" json:"next_unix,omitempty"` // 0 while an attempt is in progress
+	// The next two fields are set while the attempt waits with both values valid.
+	Consumers     uint32 `protobuf:"varint,4,opt,name=consumers,proto3" json:"consumers,omitempty"`
+	Lagging       uint32 `protobuf:"varint,5,opt,name=lagging,proto3" json:"lagging,omitempty"` // consumers that still use the old value
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *OverviewSummary_Rotation) Reset() {
+	*x = OverviewSummary_Rotation{}
+	mi := &file_hizov1_overview_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *OverviewSummary_Rotation) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*OverviewSummary_Rotation) ProtoMessage() {}
+
+func (x *OverviewSummary_Rotation) ProtoReflect() protoreflect.Message {
+	mi := &file_hizov1_overview_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use OverviewSummary_Rotation.ProtoReflect.Descriptor instead.
+func (*OverviewSummary_Rotation) Descriptor() ([]byte, []int) {
+	return file_hizov1_overview_proto_rawDescGZIP(), []int{2, 2}
+}
+
+func (x *OverviewSummary_Rotation) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *OverviewSummary_Rotation) GetTarget() string {
+	if x != nil {
+		return x.Target
+	}
+	return ""
+}
+
+func (x *OverviewSummary_Rotation) GetNextUnix() int64 {
+	if x != nil {
+		return x.NextUnix
+	}
+	return 0
+}
+
+func (x *OverviewSummary_Rotation) GetConsumers() uint32 {
+	if x != nil {
+		return x.Consumers
+	}
+	return 0
+}
+
+func (x *OverviewSummary_Rotation) GetLagging() uint32 {
+	if x != nil {
+		return x.Lagging
+	}
+	return 0
+}
+
+type OverviewSummary_Pipeline struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`          // VAULT/NAME
+	Runnable      bool                   `protobuf:"varint,2,opt,name=runnable,proto3" json:"runnable,omitempty"` // whether the caller is allowed to run it
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *OverviewSummary_Pipeline) Reset() {
+	*x = OverviewSummary_Pipeline{}
+	mi := &file_hizov1_overview_proto_msgTypes[11]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *OverviewSummary_Pipeline) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*OverviewSummary_Pipeline) ProtoMessage() {}
+
+func (x *OverviewSummary_Pipeline) ProtoReflect() protoreflect.Message {
+	mi := &file_hizov1_overview_proto_msgTypes[11]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use OverviewSummary_Pipeline.ProtoReflect.Descriptor instead.
+func (*OverviewSummary_Pipeline) Descriptor() ([]byte, []int) {
+	return file_hizov1_overview_proto_rawDescGZIP(), []int{2, 3}
+}
+
+func (x *OverviewSummary_Pipeline) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *OverviewSummary_Pipeline) GetRunnable() bool {
+	if x != nil {
+		return x.Runnable
+	}
+	return false
+}
+
 type FindSecretsResponse_Rotation struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Target        string                 `protobuf:"bytes,1,opt,name=target,proto3" json:"target,omitempty"` // empty if the secret has no rotation
@@ -569,7 +960,7 @@ type FindSecretsResponse_Rotation struct {
 
 func (x *FindSecretsResponse_Rotation) Reset() {
 	*x = FindSecretsResponse_Rotation{}
-	mi := &file_hizov1_overview_proto_msgTypes[7]
+	mi := &file_hizov1_overview_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -581,7 +972,7 @@ func (x *FindSecretsResponse_Rotation) String() string {
 func (*FindSecretsResponse_Rotation) ProtoMessage() {}
 
 func (x *FindSecretsResponse_Rotation) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_overview_proto_msgTypes[7]
+	mi := &file_hizov1_overview_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -594,7 +985,7 @@ func (x *FindSecretsResponse_Rotation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindSecretsResponse_Rotation.ProtoReflect.Descriptor instead.
 func (*FindSecretsResponse_Rotation) Descriptor() ([]byte, []int) {
-	return file_hizov1_overview_proto_rawDescGZIP(), []int{3, 0}
+	return file_hizov1_overview_proto_rawDescGZIP(), []int{4, 0}
 }
 
 func (x *FindSecretsResponse_Rotation) GetTarget() string {
@@ -669,7 +1060,7 @@ type FindSecretsResponse_Item struct {
 
 func (x *FindSecretsResponse_Item) Reset() {
 	*x = FindSecretsResponse_Item{}
-	mi := &file_hizov1_overview_proto_msgTypes[8]
+	mi := &file_hizov1_overview_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -681,7 +1072,7 @@ func (x *FindSecretsResponse_Item) String() string {
 func (*FindSecretsResponse_Item) ProtoMessage() {}
 
 func (x *FindSecretsResponse_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_overview_proto_msgTypes[8]
+	mi := &file_hizov1_overview_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -694,7 +1085,7 @@ func (x *FindSecretsResponse_Item) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindSecretsResponse_Item.ProtoReflect.Descriptor instead.
 func (*FindSecretsResponse_Item) Descriptor() ([]byte, []int) {
-	return file_hizov1_overview_proto_rawDescGZIP(), []int{3, 1}
+	return file_hizov1_overview_proto_rawDescGZIP(), []int{4, 1}
 }
 
 func (x *FindSecretsResponse_Item) GetVault() string {
@@ -804,15 +1195,15 @@ func (x *FindSecretsResponse_Item) GetConsumers() uint32 {
 
 type FindResponse_Item struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Kind          string                 `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"` // One of: identity, pipeline, secret.
-	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"` // user/NAME, workload/NAME, VAULT/NAME or VAULT/PATH
+	Kind          string                 `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"` // One of: identity, pipeline, policy, secret.
+	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"` // user/NAME, workload/VAULT/NAME, VAULT/NAME, a policy's name or VAULT/PATH
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *FindResponse_Item) Reset() {
 	*x = FindResponse_Item{}
-	mi := &file_hizov1_overview_proto_msgTypes[10]
+	mi := &file_hizov1_overview_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -824,7 +1215,7 @@ func (x *FindResponse_Item) String() string {
 func (*FindResponse_Item) ProtoMessage() {}
 
 func (x *FindResponse_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_hizov1_overview_proto_msgTypes[10]
+	mi := &file_hizov1_overview_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -837,7 +1228,7 @@ func (x *FindResponse_Item) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindResponse_Item.ProtoReflect.Descriptor instead.
 func (*FindResponse_Item) Descriptor() ([]byte, []int) {
-	return file_hizov1_overview_proto_rawDescGZIP(), []int{5, 0}
+	return file_hizov1_overview_proto_rawDescGZIP(), []int{6, 0}
 }
 
 func (x *FindResponse_Item) GetKind() string {
@@ -858,15 +1249,18 @@ var File_hizov1_overview_proto protoreflect.FileDescriptor
 
 const file_hizov1_overview_proto_rawDesc = "" +
 	"\n" +
-	"\x15hizov1/overview.proto\x12\ahizo.v1\"\x14\n" +
-	"\x12GetOverviewRequest\"\xf1\x02\n" +
+	"\x15hizov1/overview.proto\x12\ahizo.v1\"M\n" +
+	"\x12GetOverviewRequest\x12\x14\n" +
+	"\x05vault\x18\x01 \x01(\tR\x05vault\x12!\n" +
+	"\fwith_summary\x18\x02 \x01(\bR\vwithSummary\"\xa5\x03\n" +
 	"\x13GetOverviewResponse\x127\n" +
 	"\x05items\x18\x01 \x03(\v2!.hizo.v1.GetOverviewResponse.ItemR\x05items\x12\x18\n" +
 	"\aomitted\x18\x02 \x01(\rR\aomitted\x12\x18\n" +
 	"\achecked\x18\x03 \x03(\tR\achecked\x12 \n" +
 	"\vunavailable\x18\x04 \x03(\tR\vunavailable\x12\x16\n" +
 	"\x06hidden\x18\x06 \x03(\tR\x06hidden\x12\x1b\n" +
-	"\ttime_unix\x18\x05 \x01(\x03R\btimeUnix\x1a\x95\x01\n" +
+	"\ttime_unix\x18\x05 \x01(\x03R\btimeUnix\x122\n" +
+	"\asummary\x18\a \x01(\v2\x18.hizo.v1.OverviewSummaryR\asummary\x1a\x95\x01\n" +
 	"\x04Item\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
@@ -874,7 +1268,36 @@ const file_hizov1_overview_proto_rawDesc = "" +
 	"\n" +
 	"since_unix\x18\x04 \x01(\x03R\tsinceUnix\x12\x18\n" +
 	"\afailing\x18\x05 \x01(\bR\afailing\x12\x18\n" +
-	"\acommand\x18\x06 \x01(\tR\acommand\"\xd9\x01\n" +
+	"\acommand\x18\x06 \x01(\tR\acommand\"\xb8\x06\n" +
+	"\x0fOverviewSummary\x12\x1f\n" +
+	"\vvault_count\x18\x01 \x01(\rR\n" +
+	"vaultCount\x12!\n" +
+	"\fsecret_count\x18\x02 \x01(\rR\vsecretCount\x12%\n" +
+	"\x0epipeline_count\x18\x03 \x01(\rR\rpipelineCount\x123\n" +
+	"\x05hours\x18\x04 \x03(\v2\x1d.hizo.v1.OverviewSummary.HourR\x05hours\x12\x17\n" +
+	"\ahas_run\x18\x05 \x01(\bR\x06hasRun\x12?\n" +
+	"\trotations\x18\x06 \x03(\v2!.hizo.v1.OverviewSummary.RotationR\trotations\x129\n" +
+	"\bexpiries\x18\a \x03(\v2\x1d.hizo.v1.OverviewSummary.DateR\bexpiries\x125\n" +
+	"\x06newest\x18\b \x03(\v2\x1d.hizo.v1.OverviewSummary.DateR\x06newest\x12?\n" +
+	"\tpipelines\x18\t \x03(\v2!.hizo.v1.OverviewSummary.PipelineR\tpipelines\x1au\n" +
+	"\x04Hour\x12\x1d\n" +
+	"\n" +
+	"start_unix\x18\x01 \x01(\x03R\tstartUnix\x12\x1a\n" +
+	"\baccesses\x18\x02 \x01(\x04R\baccesses\x12\x18\n" +
+	"\areveals\x18\x03 \x01(\x04R\areveals\x12\x18\n" +
+	"\adenials\x18\x04 \x01(\x04R\adenials\x1a7\n" +
+	"\x04Date\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1b\n" +
+	"\ttime_unix\x18\x02 \x01(\x03R\btimeUnix\x1a\x8b\x01\n" +
+	"\bRotation\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
+	"\x06target\x18\x02 \x01(\tR\x06target\x12\x1b\n" +
+	"\tnext_unix\x18\x03 \x01(\x03R\bnextUnix\x12\x1c\n" +
+	"\tconsumers\x18\x04 \x01(\rR\tconsumers\x12\x18\n" +
+	"\alagging\x18\x05 \x01(\rR\alagging\x1a:\n" +
+	"\bPipeline\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
+	"\brunnable\x18\x02 \x01(\bR\brunnable\"\xd9\x01\n" +
 	"\x12FindSecretsRequest\x12\x14\n" +
 	"\x05vault\x18\x01 \x01(\tR\x05vault\x12\x12\n" +
 	"\x04text\x18\x02 \x01(\tR\x04text\x12\x16\n" +
@@ -951,37 +1374,48 @@ func file_hizov1_overview_proto_rawDescGZIP() []byte {
 	return file_hizov1_overview_proto_rawDescData
 }
 
-var file_hizov1_overview_proto_msgTypes = make([]protoimpl.MessageInfo, 11)
+var file_hizov1_overview_proto_msgTypes = make([]protoimpl.MessageInfo, 16)
 var file_hizov1_overview_proto_goTypes = []any{
 	(*GetOverviewRequest)(nil),           // 0: hizo.v1.GetOverviewRequest
 	(*GetOverviewResponse)(nil),          // 1: hizo.v1.GetOverviewResponse
-	(*FindSecretsRequest)(nil),           // 2: hizo.v1.FindSecretsRequest
-	(*FindSecretsResponse)(nil),          // 3: hizo.v1.FindSecretsResponse
-	(*FindRequest)(nil),                  // 4: hizo.v1.FindRequest
-	(*FindResponse)(nil),                 // 5: hizo.v1.FindResponse
-	(*GetOverviewResponse_Item)(nil),     // 6: hizo.v1.GetOverviewResponse.Item
-	(*FindSecretsResponse_Rotation)(nil), // 7: hizo.v1.FindSecretsResponse.Rotation
-	(*FindSecretsResponse_Item)(nil),     // 8: hizo.v1.FindSecretsResponse.Item
-	nil,                                  // 9: hizo.v1.FindSecretsResponse.CountsEntry
-	(*FindResponse_Item)(nil),            // 10: hizo.v1.FindResponse.Item
+	(*OverviewSummary)(nil),              // 2: hizo.v1.OverviewSummary
+	(*FindSecretsRequest)(nil),           // 3: hizo.v1.FindSecretsRequest
+	(*FindSecretsResponse)(nil),          // 4: hizo.v1.FindSecretsResponse
+	(*FindRequest)(nil),                  // 5: hizo.v1.FindRequest
+	(*FindResponse)(nil),                 // 6: hizo.v1.FindResponse
+	(*GetOverviewResponse_Item)(nil),     // 7: hizo.v1.GetOverviewResponse.Item
+	(*OverviewSummary_Hour)(nil),         // 8: hizo.v1.OverviewSummary.Hour
+	(*OverviewSummary_Date)(nil),         // 9: hizo.v1.OverviewSummary.Date
+	(*OverviewSummary_Rotation)(nil),     // 10: hizo.v1.OverviewSummary.Rotation
+	(*OverviewSummary_Pipeline)(nil),     // 11: hizo.v1.OverviewSummary.Pipeline
+	(*FindSecretsResponse_Rotation)(nil), // 12: hizo.v1.FindSecretsResponse.Rotation
+	(*FindSecretsResponse_Item)(nil),     // 13: hizo.v1.FindSecretsResponse.Item
+	nil,                                  // 14: hizo.v1.FindSecretsResponse.CountsEntry
+	(*FindResponse_Item)(nil),            // 15: hizo.v1.FindResponse.Item
 }
 var file_hizov1_overview_proto_depIdxs = []int32{
-	6,  // 0: hizo.v1.GetOverviewResponse.items:type_name -> hizo.v1.GetOverviewResponse.Item
-	8,  // 1: hizo.v1.FindSecretsResponse.items:type_name -> hizo.v1.FindSecretsResponse.Item
-	9,  // 2: hizo.v1.FindSecretsResponse.counts:type_name -> hizo.v1.FindSecretsResponse.CountsEntry
-	10, // 3: hizo.v1.FindResponse.items:type_name -> hizo.v1.FindResponse.Item
-	7,  // 4: hizo.v1.FindSecretsResponse.Item.rotation:type_name -> hizo.v1.FindSecretsResponse.Rotation
-	0,  // 5: hizo.v1.OverviewService.GetOverview:input_type -> hizo.v1.GetOverviewRequest
-	4,  // 6: hizo.v1.OverviewService.Find:input_type -> hizo.v1.FindRequest
-	2,  // 7: hizo.v1.OverviewService.FindSecrets:input_type -> hizo.v1.FindSecretsRequest
-	1,  // 8: hizo.v1.OverviewService.GetOverview:output_type -> hizo.v1.GetOverviewResponse
-	5,  // 9: hizo.v1.OverviewService.Find:output_type -> hizo.v1.FindResponse
-	3,  // 10: hizo.v1.OverviewService.FindSecrets:output_type -> hizo.v1.FindSecretsResponse
-	8,  // [8:11] is the sub-list for method output_type
-	5,  // [5:8] is the sub-list for method input_type
-	5,  // [5:5] is the sub-list for extension type_name
-	5,  // [5:5] is the sub-list for extension extendee
-	0,  // [0:5] is the sub-list for field type_name
+	7,  // 0: hizo.v1.GetOverviewResponse.items:type_name -> hizo.v1.GetOverviewResponse.Item
+	2,  // 1: hizo.v1.GetOverviewResponse.summary:type_name -> hizo.v1.OverviewSummary
+	8,  // 2: hizo.v1.OverviewSummary.hours:type_name -> hizo.v1.OverviewSummary.Hour
+	10, // 3: hizo.v1.OverviewSummary.rotations:type_name -> hizo.v1.OverviewSummary.Rotation
+	9,  // 4: hizo.v1.OverviewSummary.expiries:type_name -> hizo.v1.OverviewSummary.Date
+	9,  // 5: hizo.v1.OverviewSummary.newest:type_name -> hizo.v1.OverviewSummary.Date
+	11, // 6: hizo.v1.OverviewSummary.pipelines:type_name -> hizo.v1.OverviewSummary.Pipeline
+	13, // 7: hizo.v1.FindSecretsResponse.items:type_name -> hizo.v1.FindSecretsResponse.Item
+	14, // 8: hizo.v1.FindSecretsResponse.counts:type_name -> hizo.v1.FindSecretsResponse.CountsEntry
+	15, // 9: hizo.v1.FindResponse.items:type_name -> hizo.v1.FindResponse.Item
+	12, // 10: hizo.v1.FindSecretsResponse.Item.rotation:type_name -> hizo.v1.FindSecretsResponse.Rotation
+	0,  // 11: hizo.v1.OverviewService.GetOverview:input_type -> hizo.v1.GetOverviewRequest
+	5,  // 12: hizo.v1.OverviewService.Find:input_type -> hizo.v1.FindRequest
+	3,  // 13: hizo.v1.OverviewService.FindSecrets:input_type -> hizo.v1.FindSecretsRequest
+	1,  // 14: hizo.v1.OverviewService.GetOverview:output_type -> hizo.v1.GetOverviewResponse
+	6,  // 15: hizo.v1.OverviewService.Find:output_type -> hizo.v1.FindResponse
+	4,  // 16: hizo.v1.OverviewService.FindSecrets:output_type -> hizo.v1.FindSecretsResponse
+	14, // [14:17] is the sub-list for method output_type
+	11, // [11:14] is the sub-list for method input_type
+	11, // [11:11] is the sub-list for extension type_name
+	11, // [11:11] is the sub-list for extension extendee
+	0,  // [0:11] is the sub-list for field type_name
 }
 
 func init() { file_hizov1_overview_proto_init() }
@@ -989,14 +1423,14 @@ func file_hizov1_overview_proto_init() {
 	if File_hizov1_overview_proto != nil {
 		return
 	}
-	file_hizov1_overview_proto_msgTypes[8].OneofWrappers = []any{}
+	file_hizov1_overview_proto_msgTypes[13].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_hizov1_overview_proto_rawDesc), len(file_hizov1_overview_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   11,
+			NumMessages:   16,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
