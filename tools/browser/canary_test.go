@@ -44,7 +44,9 @@ func canaryIn(p *Page, when, canary string, want ...string) {
 
 func revealCanary(p *Page, canary string) {
 	p.t.Helper()
-	sendForm(p, "#reveal", "field", "password", "reason", "the login fails")
+	p.Click("Reveal password")
+	p.Type("Reason", "the login fails")
+	p.Click("Reveal with passkey")
 	p.Wait(canary)
 }
 
@@ -52,8 +54,13 @@ func TestCanaryIsOnlyInThePageBetweenRevealAndHide(t *testing.T) {
 	j, canary := newProject(t, "canary"), rand.Text()
 	value := " <b>" + canary + "\nsecond line"
 	p := j.As(t, "SecurityEngineer")
-	findFromNow(p, j.secret)
-	sendForm(p, "#set", "field", "password", "value", value, "reason", "it was changed by hand")
+	openSecret(p, j.secret, "Fields")
+	p.Click("Edit password")
+	p.Type("value", value)
+	p.Click("Save with passkey")
+	p.Wait("white space")
+	canaryIn(p, "while the form asks", canary, "fields")
+	p.Click("Keep")
 	p.Wait("Stored as version 3")
 	p.AtMostClicks(4)
 	j.gets("PGPASSWORD", value)
@@ -63,7 +70,7 @@ func TestCanaryIsOnlyInThePageBetweenRevealAndHide(t *testing.T) {
 	}
 	canaryIn(p, "after it was stored", canary)
 
-	findFromNow(p, j.secret)
+	openSecret(p, j.secret, "Fields")
 	p.Eval(`{ const send = fetch; window.caching = new Set(); fetch = (...a) => send(...a).then(r => (caching.add(r.headers.get("Cache-Control")), r)) }`, nil)
 	revealCanary(p, canary)
 	p.AtMostClicks(4)
@@ -72,7 +79,7 @@ func TestCanaryIsOnlyInThePageBetweenRevealAndHide(t *testing.T) {
 	p.Until(`[...caching].join() == "no-store"`)
 	other := p.Tab()
 	other.Go(p.URL())
-	other.Wait("Reveal one field")
+	other.Wait("Add field")
 	canaryIn(other, "in another tab", canary)
 	p.Click("Hide")
 	canaryIn(p, "after Hide", canary)
@@ -80,13 +87,15 @@ func TestCanaryIsOnlyInThePageBetweenRevealAndHide(t *testing.T) {
 	// The pagehide listener below runs after the page's own listeners, so it sees what the browser
 	// would keep in its back/forward cache.
 	revealCanary(p, canary)
-	p.Type("css=#set textarea", canary)
-	p.Eval(`addEventListener("pagehide", () => sessionStorage.left = document.body.outerHTML + document.querySelector("#set textarea").value)`, nil)
+	p.Click("Edit password")
+	p.Type("value", canary)
+	p.Eval(`addEventListener("pagehide", () => sessionStorage.left = document.body.outerHTML + document.querySelector("#set [name=value]").value)`, nil)
 	p.Go("/")
 	p.Back()
-	p.Wait("Reveal one field")
+	p.Wait("Add field")
 	p.Until(`sessionStorage.left`)
 	canaryIn(p, "after leaving and going back", canary)
+	p.Press("Escape")
 
 	revealCanary(p, canary)
 	p.CDP("Emulation.setFocusEmulationEnabled", object{"enabled": false}, nil)
@@ -119,8 +128,8 @@ func TestCanaryLeavesPageAndClipboardAfter30Seconds(t *testing.T) {
 		},
 	}, nil)
 	revealCanary(p, canary)
-	p.Click("css=#reveal [data-copy]")
-	p.Wait("Copied")
+	p.Click("css=[data-secret] [data-copy]")
+	p.Until(`document.querySelector("[data-copied]")`)
 	copied := time.Now()
 	for tick := time.Tick(250 * time.Millisecond); p.read("navigator.clipboard.readText()") == canary &&
 		time.Since(copied) < time.Minute; {
@@ -136,7 +145,7 @@ func TestAReplayedRevealShowsNoValue(t *testing.T) {
 	j := newProject(t, "replay")
 	p := j.As(t, "SecurityEngineer")
 	p.Go("/secret?name=" + j.secret)
-	p.Eval(`{ const send = fetch; fetch = (...a) => (window.again = () => send(...a))() }`, nil)
+	p.Eval(`{ const send = fetch; fetch = (...a) => a[1].body ? (window.again = () => send(...a))() : send(...a) }`, nil)
 	revealCanary(p, "first-password")
 	if got := p.read(`again().then(r => r.text())`); strings.Contains(got, "first-password") ||
 		!strings.Contains(got, "was used before") {

@@ -32,8 +32,12 @@ func registered(t *testing.T) (kinds []string) {
 	for _, file := range files {
 		source, err := os.ReadFile(file)
 		must(t, err)
-		for _, m := range regexp.MustCompile(`\bh\.(Screen|Dialog)\("([^"]+)"`).FindAllStringSubmatch(string(source), -1) {
-			kinds = append(kinds, map[string]string{"Dialog": "dialog "}[m[1]]+m[2])
+		for _, m := range regexp.MustCompile(`"([\w/-]+)"(?:, frame\.(?:Screen|Dialog)|:\s+)\{\s*Template:`).
+			FindAllStringSubmatch(string(source), -1) {
+			if !strings.HasPrefix(m[1], "/") {
+				m[1] = "dialog " + m[1]
+			}
+			kinds = append(kinds, m[1])
 		}
 	}
 	return kinds

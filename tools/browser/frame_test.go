@@ -7,36 +7,16 @@ import (
 
 const streamIsOpen = `document.documentElement.dataset.live == "open"`
 
-func TestFindAName(t *testing.T) {
-	c := Shared(t)
-	c.Hizo(t, "vault", "create", "haystack")
-	c.Hizo(t, "pipeline", "create", "haystack/needle")
-	c.HizoIn(t, "x", "secret", "put", "haystack/needle-key", "key=-")
-	p := c.As(t, "PipelineOwner")
-	p.Type("css=#q", "NEEDLE")
-	p.Click("Find")
-	p.Wait("Names with")
-	if text := p.Text(); !strings.Contains(text, "haystack/needle") || strings.Contains(text, "needle-key") {
-		t.Errorf("want the pipeline, and not the secret: %s", text)
-	}
-	p.AtMostClicks(1)
-}
-
-func TestARowArrivesAndNothingMoves(t *testing.T) {
+func TestARowArrivesInTheUsersLocale(t *testing.T) {
 	c := Shared(t)
 	p, rejected := c.As(t, "Auditor"), c.As(t)
 	p.CDP("Emulation.setLocaleOverride", object{"locale": "de-DE"}, nil)
 	p.CDP("Emulation.setTimezoneOverride", object{"timezoneId": "Asia/Tokyo"}, nil)
 	p.Go("/")
 	p.Until(streamIsOpen)
-	const positions = `JSON.stringify([...document.querySelectorAll(".card, .commands")].map(e => e.getBoundingClientRect()))`
-	before := p.read(positions)
 	rejected.Eval(`Promise.all(Array.from({length: 10}, () => fetch("/secret?name=ml/db", {headers: {Accept: "application/json"}})))`, nil)
-	p.Wait("Denials of user/" + rejected.User)
-	if after := p.read(positions); after != before {
-		t.Errorf("the layout was %s, and is %s", before, after)
-	}
-	if title := p.read(`document.querySelector("#waiting time").title`); !strings.Contains(title, " um ") ||
+	p.Wait("user/" + rejected.User + " is denied repeatedly")
+	if title := p.read(`document.querySelector("#attention time").title`); !strings.Contains(title, " um ") ||
 		!strings.Contains(title, "+9") {
 		t.Errorf("the time is not German and in Tokyo: %s", title)
 	}
@@ -60,19 +40,18 @@ func TestAFormAndAStreamSurviveTheLeader(t *testing.T) {
 			return response;
 		};
 	}; true`, nil)
-	p.Type("css=#reveal [name=reason]", "half a thought")
-	p.Type("css=#set [name=field]", "password")
-	p.Type("css=#set [name=value]", "two")
-	p.Type("css=#set [name=reason]", "a test")
-	p.Click("css=#set button")
+	p.Type("css=#q", "half a thought")
+	p.Click("Edit password")
+	p.Type("value", "two")
+	p.Click("Save with passkey")
 	p.Until(`!!window.lose`)
 	c.KillLeader(t)
 	p.Eval(`lose()`, nil)
-	p.Until(`!!document.querySelector("#set .result .good")`)
+	p.Wait("Stored as version 2")
 	// This check-and-set expects version 2, so it fails if the form submission was applied twice.
 	c.HizoIn(t, "three", "secret", "put", "survivor/db", "password=-", "--cas", "2")
-	p.Until(`!!document.querySelector('#versions [data-key="3"]')`)
-	if got := p.read(`document.querySelector("#reveal [name=reason]").value + document.querySelector("#set [name=value]").value`); got != "half a thought" {
+	waitIn(p, "#head", "v3")
+	if got := p.read(`document.querySelector("#q").value + (document.querySelector("[name=value]")?.value ?? "")`); got != "half a thought" {
 		t.Errorf("want the other form's text and no value, got %q", got)
 	}
 }

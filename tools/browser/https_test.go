@@ -71,6 +71,6 @@ func TestThePageOverHTTPS(t *testing.T) {
 	p.Allow("net::ERR_", "status of 503")
 	c.Kill(t, "n2")
 	c.HizoIn(t, "second-password", "secret", "put", "ml/db", "password=-")
-	p.Until(`document.querySelector('#versions [data-key="2"]')`)
+	waitIn(p, "#head", "v2")
 	revealCanary(p, "second-password")
 }

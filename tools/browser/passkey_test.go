@@ -41,7 +41,8 @@ func TestLifeOfAPasskey(t *testing.T) {
 	p.Wait("used up")
 
 	p.Go("/secret?name=signed/db")
-	p.Type("css=#reveal [name=reason]", "Störung 7")
+	p.Click("Reveal password")
+	p.Type("Reason", "Störung 7")
 	p.Press("Enter")
 	p.Wait("s3cret-signed")
 	records := c.Hizo(t, "audit", "search", "--principal", "user/pia", "--action", "reveal")
@@ -57,6 +58,7 @@ func TestLifeOfAPasskey(t *testing.T) {
 	token := cookieAtOtherAPIs(t, c, p)
 
 	p.Go("/account")
+	p.Click("Revoke")
 	p.Type("Reason", "sold")
 	p.Press("Enter")
 	p.Wait("No passkey yet")

@@ -106,3 +106,21 @@ func (s scene) as(t *testing.T, c *Cluster, role string) *Page {
 	}
 	return p
 }
+
+// TestPictures takes the pictures of the README and the documentation.
+func TestPictures(t *testing.T) {
+	if !*pictures {
+		t.Skip("needs -pictures")
+	}
+	c := Start(t)
+	populateOverview(t, c)
+	populateSecret(t, c)
+	populateCluster(t, c)
+	p := c.As(t, "SecurityEngineer")
+	for name, address := range map[string]string{"overview": "/", "secret": "/secret?name=features/feature-db"} {
+		if status := visit(p, address); status != 200 {
+			t.Fatalf("%s: status %d", name, status)
+		}
+		p.Screenshot(name)
+	}
+}

@@ -66,26 +66,6 @@ func (j *project) consumer() func(syscall.Signal) {
 	return signal
 }
 
-// findFromNow starts on the home page ("Now") and navigates to the page of the named object.
-func findFromNow(p *Page, name string) {
-	p.t.Helper()
-	p.Go("/")
-	p.clicks = 0
-	p.Type("css=#q", name)
-	p.Click("css=[role=search] button")
-	p.Click(name)
-}
-
-// sendForm fills in a form from pairs of field name and text, submits it, and waits for the result.
-func sendForm(p *Page, form string, fields ...string) {
-	p.t.Helper()
-	for i := 0; i < len(fields); i += 2 {
-		p.Type(fmt.Sprintf("css=%s > label [name=%s]", form, fields[i]), fields[i+1])
-	}
-	p.Click("css=" + form + " > button")
-	p.Until(`!document.querySelector("[aria-busy=true]")`)
-}
-
 func waitIn(p *Page, selector, text string) {
 	p.t.Helper()
 	p.Until(fmt.Sprintf("document.querySelector(%q).innerText.includes(%q)", selector, text))

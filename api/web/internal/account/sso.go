@@ -22,13 +22,13 @@ const (
 )
 
 func ssoRoutes(h *frame.Handler) {
-	h.Raw("GET /sso/start", startSSO)
-	h.Raw("GET /sso/callback", finishSSO)
+	h.Public("GET /sso/start", startSSO)
+	h.Public("GET /sso/callback", finishSSO)
 	h.Action("/sso/bind", frame.Action{Do: bindSSO, Public: true})
 	// The Content Security Policy blocks forms that redirect to another site, such as the identity
 	// provider. So the SSO form submits to this intermediate page, which then navigates to
 	// /sso/start.
-	h.Raw("GET /sso/onward", func(_ http.ResponseWriter, r *frame.Request) error {
+	h.Public("GET /sso/onward", func(_ http.ResponseWriter, r *frame.Request) error {
 		if frame.IsCrossOrigin(r.Request) {
 			return r.NavigateTo("/login")
 		}

@@ -72,7 +72,7 @@ func New(conn grpc.ClientConnInterface, name string, logger *slog.Logger, areas 
 		register(h)
 	}
 	h.assetRoutes()
-	h.Raw("/", func(http.ResponseWriter, *Request) error { return ErrNoPage })
+	h.Public("/", func(http.ResponseWriter, *Request) error { return ErrNoPage })
 	return h
 }
 
@@ -120,7 +120,22 @@ func (h *Handler) handle(pattern string, serve http.HandlerFunc) {
 
 // Raw registers a handler that writes its own response. It does not check the session. If
 // serve returns an error, the error page is shown.
+//
+// A user who comes from another site has to click first. Otherwise that site could cause page views
+// and downloads that are audited under the user's name.
 func (h *Handler) Raw(pattern string, serve func(http.ResponseWriter, *Request) error) {
+	h.Public(pattern, func(w http.ResponseWriter, r *Request) error {
+		if IsCrossOrigin(r.Request) {
+			return r.writePage(http.StatusOK, "linked", Page{
+				Title: "Open this screen?", Data: r.URL.Path + queryOf(r.URL.Query()),
+			})
+		}
+		return serve(w, r)
+	})
+}
+
+// Public is like Raw, but other sites can send the browser straight to the handler.
+func (h *Handler) Public(pattern string, serve func(http.ResponseWriter, *Request) error) {
 	h.handle(pattern, func(w http.ResponseWriter, in *http.Request) {
 		r, err := h.newRequest(w, in)
 		if err == nil {

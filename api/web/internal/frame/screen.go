@@ -35,14 +35,11 @@ func (h *Handler) Screen(path string, s Screen) {
 	if strings.HasSuffix(path, "/") {
 		pattern += "{$}"
 	}
-	h.Raw(pattern, func(_ http.ResponseWriter, r *Request) error {
-		// If the user came from another site, ask for a click before loading the screen. Otherwise
-		// that site could trigger page views that are audited under the user's name.
-		if IsCrossOrigin(r.Request) && !s.Public {
-			return r.writePage(http.StatusOK, "linked", Page{
-				Title: "Open this screen?", Data: path + queryOf(r.URL.Query()),
-			})
-		}
+	register := h.Raw
+	if s.Public {
+		register = h.Public
+	}
+	register(pattern, func(_ http.ResponseWriter, r *Request) error {
 		r.unattended = r.Live || s.Public && !r.wantsJSON()
 		if r.Live {
 			return r.stream(s)
