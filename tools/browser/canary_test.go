@@ -128,7 +128,7 @@ func TestCanaryLeavesPageAndClipboardAfter30Seconds(t *testing.T) {
 		},
 	}, nil)
 	revealCanary(p, canary)
-	p.Click("css=[data-secret] [data-copy]")
+	p.Click("css=tr:has([data-secret]) [data-copy]")
 	p.Until(`document.querySelector("[data-copied]")`)
 	copied := time.Now()
 	for tick := time.Tick(250 * time.Millisecond); p.read("navigator.clipboard.readText()") == canary &&

@@ -28,7 +28,7 @@ const sceneValue = "value-that-no-screen-shows"
 var allRoles = []string{"SecurityEngineer", "PipelineOwner", "Operator", "Auditor"}
 
 // sceneTexts name the free-form texts of a scene. Each is stored with scene.text appended.
-var sceneTexts = []string{"reason", "claim", "run"}
+var sceneTexts = []string{"reason", "claim", "run", "description", "policy"}
 
 // stage creates the scene's test data: a secret with a rotation, and a pipeline. It also starts a
 // job that logs in through an identity provider, has one request denied, and runs until the test
@@ -42,6 +42,18 @@ func (s scene) stage(t *testing.T, c *Cluster) []string {
 	c.Hizo(t, "pipeline", "env", "set", pipeline, "PGPASSWORD=hizo://"+secret+"#password")
 	c.Hizo(t, "rotation", "set", secret, "--every", "30d", "--target", "generated", "--field", "password",
 		"--wait-for-consumers")
+
+	c.Hizo(t, "secret", "annotate", secret, "--description", "description"+s.text)
+	c.Hizo(t, "rotation", "set", s.vault+"/idle", "--every", "30d", "--target", "generated")
+	c.HizoIn(t, "// policy"+s.text+"\nforbid (principal, action == Hizo::Action::\"inject\", resource == Hizo::Secret::\""+
+		s.vault+"/idle\");", "policy", "put", s.vault, "-")
+	c.Hizo(t, "user", "create", "gone", "--no-password")
+	c.Hizo(t, "user", "stop", "gone")
+	c.Hizo(t, "workload", "create", s.vault+"/gone")
+	c.Hizo(t, "workload", "stop", s.vault+"/gone")
+	redis := startRedis(t)
+	redis.createVault(t, c, "leased")
+	redis.startLeasedJobs(t, c, "leased", "etl")
 
 	run := []string{"run", "--workload-token", s.trust(t, c), "--execution", "run" + s.text}
 	if _, err := c.Try("", append(run, "-e", "KEY=hizo://"+s.vault+"/billing#key", "--", "true")...); err == nil {
@@ -65,6 +77,8 @@ func (s scene) stage(t *testing.T, c *Cluster) []string {
 	}
 	return []string{
 		"/", "/secret?name=" + url.QueryEscape(secret), "/search?q=" + s.vault, record("reveal"), record("inject"),
+		"/pipeline?name=" + pipeline, "/workload?name=" + pipeline, "/policy?name=" + s.vault, "/user?name=admin",
+		"/user/stopped?name=gone", "/workload/stopped?name=" + s.vault + "/gone", "/workload?name=" + s.vault + "/gone",
 		"/login", "/link",
 	}
 }

@@ -23,7 +23,6 @@ var sidebars = []struct{ name, role, entries string }{
 	{"PipelineOwner", "PipelineOwner", "Overview Secrets Pipelines"},
 	{"Operator", "Operator", "Overview Pipelines Cluster Backups"},
 	{"team lead", "SecurityEngineer in sweep", "Overview Secrets Pipelines Rotations Leases Users Workloads"},
-	{"team auditor", "Auditor in sweep", "Overview Secrets Pipelines Rotations Leases Users Workloads"},
 	{"SecurityEngineer", "SecurityEngineer", "Overview Secrets Pipelines Rotations Leases Users Workloads Policies Cluster Backups"},
 	{"Auditor", "Auditor", "Overview Secrets Pipelines Rotations Leases Users Workloads Policies Audit log Cluster Backups"},
 }

@@ -25,7 +25,7 @@ func (p *Page) SetViewport(width int, scheme string) {
 }
 
 // Screenshot takes screenshots at two widths in both color schemes. With the -pictures flag, it
-// writes them to docs/web. If the SHOTS environment variable names a directory, it writes them to
+// writes one to docs/web. If the SHOTS environment variable names a directory, it writes them to
 // that directory as PNG files.
 func (p *Page) Screenshot(name string) {
 	p.t.Helper()
@@ -43,6 +43,9 @@ func (p *Page) Screenshot(name string) {
 			texts.currentNode.data = texts.currentNode.data.replaceAll(`+jsString(p.c.Dir)+`, "hizo-dev")`, nil)
 		for _, width := range []int{360, 1280} {
 			for _, scheme := range []string{"dark", "light"} {
+				if format == "webp" && (width != 1280 || scheme != "light") {
+					continue // the documentation shows only this variant
+				}
 				p.SetViewport(width, scheme)
 				// The sidebar and dialogs are as high as the window, so make the window as high as the content.
 				var height int
