@@ -214,7 +214,7 @@ func TestEveryDecryptionIsAccountedFor(t *testing.T) {
 		"cluster/backup.go":                  1, // audited as backup
 		"api/gate/call.go":                   2, // helpers for the calls above
 		"cluster/internal/replica/term.go":   1, // same as the previous entry
-		"api/gate/draft.go":                  3, // returns only ciphertext, field names and which fields are unchanged
+		"api/gate/draft.go":                  4, // returns only ciphertext, field names and which fields are unchanged
 		"api/service/policy/service.go":      1, // reports only whether a field exists
 		"api/service/pipeline/encrypted.go":  1, // only re-encrypts values
 		"api/internal/grant/encrypted.go":    1, // implements OpenEncrypted for the listed callers

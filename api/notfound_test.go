@@ -114,7 +114,7 @@ var otherNamedMethods = map[string]string{
 		Cluster.Init Cluster.CreateJoinToken Lease.PutRole Upstream.PutUpstream`,
 	"the name is a filter": `Audit.Search Audit.Who Audit.What Policy.Explain Identity.RevokeTokens Lease.ListRoles
 		Pipeline.ListPipelines Rotation.List Vault.ListShares Identity.ListUsers Identity.ListWorkloads
-		Identity.ListRoles Issuer.ListBindings Overview.GetOverview`,
+		Identity.ListRoles Issuer.ListBindings Overview.GetOverview Overview.FindSecrets`,
 }
 
 // workloadMethods lists the RPCs in missingObjects that the test calls as the workload "train".

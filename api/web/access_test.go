@@ -178,6 +178,11 @@ func TestEditAPolicy(t *testing.T) {
 	}
 	contains(t, "saving", sam.submit("/policies/save", form(permit)+previewed).Message, "is saved")
 
+	ok(s.Engineer.Policies().PutPolicy(t.Context(), &hizov1.PutPolicyRequest{Name: "p", Text: anyPolicy}))
+	loaded := "&loaded=" + regexp.MustCompile(`[0-9a-f]{64}`).FindString(sam.dialog("edit-policy", "policy=p"))
+	contains(t, "a stale form", sam.submit("/policies/save", form(permit)+previewed+"&loaded=0").Problem, "has changed")
+	contains(t, "a fresh form", sam.submit("/policies/save", form(permit)+previewed+loaded).Message, "is saved")
+
 	contains(t, "the same text", preview(permit), "Nobody would gain or lose access")
 	contains(t, "a new policy of that name", sam.submit("/policies/preview", form(permit)+"&new=1").Problem, "exists")
 	contains(t, "the deletion", sam.dialog("delete-policy", "policy=p"), "1 identity would lose access", "a/key")

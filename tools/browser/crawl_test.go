@@ -126,7 +126,8 @@ func checkWidths(p *Page) {
 func checkCommands(p *Page, checked map[string]bool) {
 	p.t.Helper()
 	var commands []string
-	p.Eval(`[...(document.querySelector("dialog") ?? document).querySelectorAll(".cli pre")].map(e => e.textContent)`,
+	p.Eval(`[...(document.querySelector("dialog") ?? document).querySelectorAll(":is(header, details) .cli pre")].
+		map(e => e.textContent)`,
 		&commands)
 	if len(commands) == 0 {
 		p.t.Errorf("%s shows no CLI command", p.URL())
@@ -138,6 +139,8 @@ func checkCommands(p *Page, checked map[string]bool) {
 		checked[text] = true
 		// The shell only splits the words. With --help, the CLI parses its arguments and runs nothing.
 		command := regexp.MustCompile(`\bhizo (?:'[^']*'|\\.|[^'|<>#\n])*`).FindString(text)
+		command = strings.NewReplacer("VAULT/ROLE", "a/b", "VAULT/NAME", "a/b", "VAULT/PATH", "a/b", "DATE", "90d").
+			Replace(command)
 		words, err := exec.Command("bash", "-fc", `hizo() { printf '%s\0' "$@"; }; `+command).Output()
 		if err == nil {
 			_, err = p.c.Try("", append([]string{"--help"}, strings.Split(strings.TrimSuffix(string(words), "\x00"), "\x00")...)...)

@@ -36,6 +36,7 @@ var sceneTexts = []string{"reason", "claim", "run", "description", "policy"}
 func (s scene) stage(t *testing.T, c *Cluster) []string {
 	secret, pipeline := s.vault+"/"+s.secret, s.vault+"/"+s.workload
 	c.Hizo(t, "vault", "create", s.vault)
+	c.Hizo(t, "vault", "delegate", s.vault)
 	c.Hizo(t, "secret", "put", secret, "password="+sceneValue, "token="+sceneValue)
 	c.Hizo(t, "workload", "create", s.vault+"/"+s.workload)
 	c.Hizo(t, "pipeline", "create", pipeline, "--identity", s.workload)
@@ -53,6 +54,7 @@ func (s scene) stage(t *testing.T, c *Cluster) []string {
 	c.Hizo(t, "workload", "stop", s.vault+"/gone")
 	redis := startRedis(t)
 	redis.createVault(t, c, "leased")
+	c.Hizo(t, "secret", "put", "leased/cache", "password=second")
 	redis.startLeasedJobs(t, c, "leased", "etl")
 
 	run := []string{"run", "--workload-token", s.trust(t, c), "--execution", "run" + s.text}
@@ -79,6 +81,7 @@ func (s scene) stage(t *testing.T, c *Cluster) []string {
 		"/", "/secret?name=" + url.QueryEscape(secret), "/search?q=" + s.vault, record("reveal"), record("inject"),
 		"/pipeline?name=" + pipeline, "/workload?name=" + pipeline, "/policy?name=" + s.vault, "/user?name=admin",
 		"/user/stopped?name=gone", "/workload/stopped?name=" + s.vault + "/gone", "/workload?name=" + s.vault + "/gone",
+		"/secret?tab=versions&name=" + url.QueryEscape(secret), "/secret?tab=versions&name=leased/cache",
 		"/login", "/link",
 	}
 }

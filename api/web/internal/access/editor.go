@@ -38,7 +38,10 @@ func loadEditor(r *frame.Request) (page frame.Page, err error) {
 		p, err = getPolicy(r, r.Get("policy"))
 		page.Title, page.Subtitle = "Edit policy", p.GetName()
 	}
-	page.Data, page.Commands = p, []string{
+	view := struct{ Name, Text, Loaded string }{
+		p.GetName(), p.GetText(), digestOf(policydiff.Draft{Text: p.GetText()}),
+	}
+	page.Data, page.Commands = view, []string{
 		"hizo policy who VAULT/PATH --with policy.cedar",
 		frame.Command("hizo policy put", cmp.Or(p.GetName(), "NAME"), "policy.cedar"),
 	}
@@ -182,6 +185,12 @@ func savePolicy(r *frame.Request) (frame.Outcome, error) {
 		}
 		p.Unsaved = true
 		return frame.Outcome{Block: "access-preview", Data: p, Into: "policy-preview"}, nil
+	}
+	// A stale form must not restore what somebody else has removed. If the texts are equal, this is a retry.
+	if now, err := getPolicy(r, draft.Name); err == nil && now.GetText() != draft.Text && r.Form.Has("loaded") &&
+		r.Get("loaded") != digestOf(policydiff.Draft{Text: now.GetText()}) {
+		return frame.Outcome{}, frame.InvalidField("text",
+			"Somebody has changed this policy since you opened the editor. Copy your text, and open the policy again.")
 	}
 	saved, err := hizov1.NewPolicyServiceClient(r.Conn).PutPolicy(r.Ctx,
 		&hizov1.PutPolicyRequest{Name: draft.Name, Text: draft.Text})

@@ -79,7 +79,8 @@ func loadGrant(r *frame.Request) (frame.Page, error) {
 }
 
 func roleCommand(verb string, req *hizov1.RoleRequest) string {
-	args := []string{req.GetRole(), req.GetName()}
+	// The role and the name can come from a link. No valid one starts with a dash, which would make it a flag.
+	args := []string{strings.TrimLeft(req.GetRole(), "-"), strings.TrimLeft(req.GetName(), "-")}
 	if req.GetVault() != "" {
 		args = append(args, "--vault", req.GetVault())
 	}

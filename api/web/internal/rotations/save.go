@@ -183,11 +183,11 @@ func save(r *frame.Request) (frame.Outcome, error) {
 		return frame.Outcome{}, err
 	}
 	of := name.Resource{Vault: req.Vault, Path: req.Path}
-	if r.Get("stored") == "" && r.Answer("replace") == "" {
-		if _, err := getRotation(r, of); err == nil {
-			return r.Ask("replace", fmt.Sprintf("`%s` already has a rotation.", of),
-				frame.Choice{Value: "yes", Label: "Replace its settings"}), nil
-		}
+	// The target can come from a link, so a change of it needs the user's consent.
+	if stored, err := getRotation(r, of); err == nil && r.Answer("replace") == "" &&
+		(r.Get("stored") == "" || stored.GetTarget() != req.Target) {
+		question := fmt.Sprintf("`%s` already has a rotation, with the target `%s`.", of, stored.GetTarget())
+		return r.Ask("replace", question, frame.Choice{Value: "yes", Label: "Replace its settings"}), nil
 	}
 	rotations := hizov1.NewRotationServiceClient(r.Conn)
 	if _, err := rotations.Set(r.Step(0), req); err != nil {
