@@ -77,7 +77,7 @@ func TestTypedTextOutlastsTheSession(t *testing.T) {
 
 func TestADialogHasAURL(t *testing.T) {
 	p := Shared(t).As(t, "SecurityEngineer")
-	p.Click("All vaults")
+	p.Click("css=.switch")
 	p.Wait("New vault")
 	p.Screenshot("vaults")
 	p.Click("New vault")
@@ -88,7 +88,7 @@ func TestADialogHasAURL(t *testing.T) {
 	address := p.URL()
 	p.Press("Escape")
 	p.Until(`!document.querySelector("dialog") && !location.search`)
-	p.Click("All vaults")
+	p.Click("css=.switch")
 	p.Wait("New vault")
 	p.Back()
 	p.Until(`!document.querySelector("dialog") && !location.search`)
