@@ -78,7 +78,7 @@ func TestTypedTextOutlastsTheSession(t *testing.T) {
 func TestADialogHasAURL(t *testing.T) {
 	p := Shared(t).As(t, "SecurityEngineer")
 	p.Click("css=.switch")
-	p.Wait("New vault")
+	p.Wait("Switch vault")
 	p.Screenshot("vaults")
 	p.Click("New vault")
 	p.Type("name", "Not Valid")
@@ -89,7 +89,7 @@ func TestADialogHasAURL(t *testing.T) {
 	p.Press("Escape")
 	p.Until(`!document.querySelector("dialog") && !location.search`)
 	p.Click("css=.switch")
-	p.Wait("New vault")
+	p.Wait("Switch vault")
 	p.Back()
 	p.Until(`!document.querySelector("dialog") && !location.search`)
 	p.Go(address)

@@ -47,12 +47,10 @@ func TestOtherSitesCanOnlyLink(t *testing.T) {
 			`/backups/create", {method: "POST", mode: "no-cors", credentials: "include"}).catch(() => {})`, nil)
 		p.Click("Send")
 		p.Wait("Other sites may only link")
-		for path, text := range map[string]string{
-			"/audit/export": "You are not logged in", "/cluster": "Another site has sent you here",
-		} {
+		for _, path := range []string{"/audit/export", "/cluster"} {
 			p.Go(site)
 			p.Eval(`setTimeout(() => location = "`+c.URL+path+`")`, nil)
-			p.Wait(text)
+			p.Wait("Another site has sent you here")
 		}
 		if after := records(); after != before {
 			t.Errorf("%s has acted in the person's name:\n%s", site, after)

@@ -54,7 +54,7 @@ func (s scene) stage(t *testing.T, c *Cluster) []string {
 	c.Hizo(t, "workload", "stop", s.vault+"/gone")
 	redis := startRedis(t)
 	redis.createVault(t, c, "leased")
-	c.Hizo(t, "secret", "put", "leased/cache", "password=second")
+	c.Hizo(t, "secret", "set", "leased/cache", "password=second")
 	redis.startLeasedJobs(t, c, "leased", "etl")
 
 	run := []string{"run", "--workload-token", s.trust(t, c), "--execution", "run" + s.text}
