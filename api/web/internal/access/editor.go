@@ -186,11 +186,11 @@ func savePolicy(r *frame.Request) (frame.Outcome, error) {
 		p.Unsaved = true
 		return frame.Outcome{Block: "access-preview", Data: p, Into: "policy-preview"}, nil
 	}
-	// A stale form must not restore what somebody else has removed. If the texts are equal, this is a retry.
+	// A stale form must not restore what another user has removed. If the texts are equal, this is a retry.
 	if now, err := getPolicy(r, draft.Name); err == nil && now.GetText() != draft.Text && r.Form.Has("loaded") &&
 		r.Get("loaded") != digestOf(policydiff.Draft{Text: now.GetText()}) {
 		return frame.Outcome{}, frame.InvalidField("text",
-			"Somebody has changed this policy since you opened the editor. Copy your text, and open the policy again.")
+			"Another user has changed this policy since you opened it. Copy your text, and open the policy again.")
 	}
 	saved, err := hizov1.NewPolicyServiceClient(r.Conn).PutPolicy(r.Ctx,
 		&hizov1.PutPolicyRequest{Name: draft.Name, Text: draft.Text})
