@@ -36,7 +36,6 @@ var sceneTexts = []string{"reason", "claim", "run", "description", "policy"}
 func (s scene) stage(t *testing.T, c *Cluster) []string {
 	secret, pipeline := s.vault+"/"+s.secret, s.vault+"/"+s.workload
 	c.Hizo(t, "vault", "create", s.vault)
-	c.Hizo(t, "vault", "delegate", s.vault)
 	c.Hizo(t, "secret", "put", secret, "password="+sceneValue, "token="+sceneValue)
 	c.Hizo(t, "workload", "create", s.vault+"/"+s.workload)
 	c.Hizo(t, "pipeline", "create", pipeline, "--identity", s.workload)
@@ -113,6 +112,9 @@ func (s scene) trust(t *testing.T, c *Cluster) string {
 // as opens the start page as a user with one role. The role "" stands for none, and "runs" for a user
 // who may only run the scene's pipeline.
 func (s scene) as(t *testing.T, c *Cluster, role string) *Page {
+	if role == "SecurityEngineer in "+s.vault {
+		c.Hizo(t, "vault", "delegate", s.vault)
+	}
 	if role != "" && role != "runs" {
 		return c.As(t, role)
 	}
