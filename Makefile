@@ -22,9 +22,7 @@ export GOFLAGS := $(strip -trimpath -tags=$(TAGS) $(filter-out -trimpath -tags=%
 GOLANGCI_LINT := 2.12.2
 GOVULNCHECK   := golang.org/x/vuln/cmd/govulncheck@v1.11.0
 CYCLONEDX     := github.com/CycloneDX/cyclonedx-gomod/cmd/cyclonedx-gomod@v1.10.0
-
-# The modules below tools/ that have Go files. The others only pin a third-party server.
-TOOL_MODULES = $(foreach dir,$(dir $(wildcard tools/*/go.mod)),$(if $(wildcard $(dir)*_test.go),$(dir)))
+HATCHLING     := hatchling==1.33.0
 
 # $(call list,FILE,PREFIX,USAGE) prints the targets of FILE that have a "## description".
 list = awk 'BEGIN {FS = ":.*\#\# "} /^\#\#@/ {printf "\n%s\n", substr($$0, 5)} \
@@ -53,12 +51,10 @@ TEST_LINK := $(if $(filter Linux,$(shell uname)),-ldflags=-linkmode=internal)
 # `make lint` runs vet.
 GOTEST = GOGC=200 $(GO) test -vet=off $(TEST_LINK) -p $$(($$(getconf _NPROCESSORS_ONLN) + 1)) -parallel 3 -timeout 20m
 
-# $(call test_tools,FLAGS) tests the modules in tools/ if WITH_TOOLS is set, as it is with the default
-# PKG. tools/browser is the suite "web" of `make e2e`. -count=1, because the test cache does not track
-# files outside a module.
+# $(call test_tools,FLAGS) tests the module tools/ if WITH_TOOLS is set, as it is with the default PKG.
+# -count=1, because the test cache does not track files outside a module.
 WITH_TOOLS ?= $(filter ./...,$(PKG))
-test_tools = $(if $(WITH_TOOLS),for module in tools $(filter-out tools/browser/,$(TOOL_MODULES)); \
-  do (cd $$module && $(GOTEST) $(1) -count=1 ./...); done)
+test_tools = $(if $(WITH_TOOLS),cd tools && $(GOTEST) $(1) -count=1 ./...)
 
 # The nodes of a test cluster sync many small files, which costs far less in memory. The integration
 # tier keeps them on disk.
@@ -98,7 +94,7 @@ lint: $(TOOLS)/golangci-lint-$(GOLANGCI_LINT)/bin/golangci-lint tools ## Run gol
 	$(TOOLS)/importrule .
 	@tools/install-deps.sh --require protobuf-compiler
 	tools/generate.sh --check $(TOOLS)
-	for module in . tools $(TOOL_MODULES); do (cd $$module && $(abspath $<) run); done
+	for module in . tools tools/browser; do (cd $$module && $(abspath $<) run); done
 
 .PHONY: vulncheck
 vulncheck: ## Look for known vulnerabilities in Go and in the dependencies
@@ -124,7 +120,7 @@ docs: $(TOOLS)/zensical/bin/zensical ## Build the documentation site into build/
 
 .PHONY: deb
 deb: build ## Build the Debian packages into build/deb
-	@deploy/debian/build.sh
+	@GO='$(GO)' deploy/debian/build.sh
 
 .PHONY: image
 image: build ## Build the container image localhost/hizo:local; BASE=IMAGE ENGINE=docker
@@ -136,8 +132,8 @@ client-image: hizo ## Build the image localhost/hizo-client:local, which has onl
 	  --file deploy/compose/Containerfile.client bin
 
 .PHONY: dist
-dist: ## Build the release archives into build/dist; CLIENTS=darwin/arm64 SERVERS=linux/amd64
-	GO='$(GO)' GOFLAGS='-trimpath -tags=$(TAGS)' CYCLONEDX=$(CYCLONEDX) deploy/release/build.sh
+dist: ## Build the archives, wheel, image contexts and chart into build/dist; CLIENTS=darwin/arm64 SERVERS=linux/amd64
+	GO='$(GO)' GOFLAGS='-trimpath -tags=$(TAGS)' CYCLONEDX=$(CYCLONEDX) HATCHLING=$(HATCHLING) deploy/release/build.sh
 
 # Steps of the targets above, and maintenance tasks (CONTRIBUTING.md).
 
@@ -160,7 +156,7 @@ tools:
 
 # Compiling golangci-lint takes minutes, so conda-forge's build is used where micromamba is installed.
 $(TOOLS)/golangci-lint-$(GOLANGCI_LINT)/bin/golangci-lint:
-	command -v micromamba >/dev/null && micromamba create --quiet --yes --prefix $(abspath $(@D)/..) -c conda-forge golangci-lint=$(GOLANGCI_LINT) || \
+	HIZO_TEST_CONDA= tools/conda.sh golangci-lint=$(GOLANGCI_LINT) || \
 	  GOBIN=$(abspath $(@D)) $(GO) install github.com/golangci/golangci-lint/v2/cmd/golangci-lint@v$(GOLANGCI_LINT)
 
 $(TOOLS)/versitygw: tools/s3/go.mod

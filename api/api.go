@@ -111,10 +111,13 @@ type Server struct {
 	watch *watch.Service
 }
 
+// concurrentHashes is the maximum number of concurrent password hash computations (argon2id).
+const concurrentHashes = 2
+
 // New builds the services and their server. It fails if the parameters for password hashing are out
 // of range. The caller must call Shutdown, even if the server is never started.
 func New(c Config) (*Server, error) {
-	hasher, err := auth.NewHasher(cmp.Or(c.Passwords, auth.DefaultParams), c.Limits.WithDefaults().Hashing)
+	hasher, err := auth.NewHasher(cmp.Or(c.Passwords, auth.DefaultParams), concurrentHashes)
 	if err != nil {
 		return nil, err
 	}

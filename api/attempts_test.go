@@ -107,10 +107,7 @@ func TestFailedAttemptsAreAudited(t *testing.T) {
 			t.Errorf("%s: %v", action, err)
 		}
 		found := 0
-		for rec, err := range c.Leader().Store().AuditRecords(before, c.Leader().Store().AuditSize()) {
-			if err != nil {
-				t.Fatal(err)
-			}
+		for _, rec := range auditLog(t, c, before) {
 			if rec.Action == action {
 				found++
 				if rec.Decision != fsm.Failed || rec.Principal != "user/alice" ||

@@ -1,9 +1,12 @@
 package api_test
 
 import (
+	"encoding/pem"
 	"flag"
 	"fmt"
 	"maps"
+	"net/http"
+	"net/http/httptest"
 	"slices"
 	"strings"
 	"testing"
@@ -167,4 +170,119 @@ func TestWhatOfAJobBeginsAtItsLogin(t *testing.T) {
 	if len(got) != 2 || got[1].Last.Resource != "ml/first" {
 		t.Errorf("the job got %v", got)
 	}
+}
+
+// What calls a value rotated only if a rotation has replaced it.
+func TestWhatJudgesEachField(t *testing.T) {
+	t.Parallel()
+	c, ctx := startRotating(t, 1), t.Context()
+	secrets, rotations := c.Engineer.Secrets(), c.Engineer.Rotations()
+	reveal := func(path string, fields ...string) {
+		for _, field := range fields {
+			must(secrets.Reveal(ctx, &hizov1.RevealRequest{Vault: "ml", Path: path, Field: field}))
+		}
+	}
+	configure := func(path string) { // without the option "field"
+		must(rotations.Set(ctx, &hizov1.SetRotationRequest{
+			Vault: "ml", Path: path, Target: "generated", EverySeconds: 86400,
+		}))
+	}
+	rotate := func(path string) {
+		must(rotations.Run(ctx, &hizov1.RunRotationRequest{Vault: "ml", Path: path}))
+		c.Await("the rotation", func() bool { return len(c.Leader().Store().RotationHistory("ml", path)) > 0 })
+	}
+	unschedule := func(path string) { must(rotations.Delete(ctx, &hizov1.DeleteRotationRequest{Vault: "ml", Path: path})) }
+	what := func(path string, want ...string) {
+		t.Helper()
+		var got []string
+		for _, v := range must(c.Engineer.Audit().What(ctx, &hizov1.WhatRequest{Principal: "user/alice"})).Values {
+			if v.Last.Resource == "ml/"+path {
+				got = append(got, fmt.Sprintf("#%s %s %s", v.Last.Field, v.State, v.Remedy))
+			}
+		}
+		if !slices.Equal(got, want) {
+			t.Errorf("%s:\n got %q\nwant %q", path, got, want)
+		}
+	}
+
+	must(secrets.Put(ctx, &hizov1.PutRequest{
+		Vault: "ml", Path: "two", Fields: map[string][]byte{"value": {'a'}, "api_key": {'b'}},
+	}))
+	configure("two")
+	reveal("two", "", "value", "api_key")
+	what("two", "#api_key valid replace", "#value valid rotate", "# valid rotate", "# valid replace")
+	rotate("two")
+	what("two", "#api_key unknown replace", "#value rotated ", "# rotated ", "# unknown replace")
+	unschedule("two")
+	what("two", "#api_key unknown replace", "#value rotated ", "# unknown replace")
+
+	// After a purge, version 1 is another value than the one that was retired.
+	c.Put("ml", "again", "value", "first")
+	configure("again")
+	reveal("again", "")
+	rotate("again")
+	what("again", "# rotated ")
+	unschedule("again")
+	must(secrets.Purge(ctx, &hizov1.PurgeRequest{Vault: "ml", Path: "again"}))
+	c.Put("ml", "again", "value", "second")
+	reveal("again", "value")
+	what("again", "#value valid replace", "# unknown replace")
+	c.Put("ml", "again", "value", "third")
+	what("again", "#value unknown replace", "# unknown replace")
+}
+
+func TestAllowlistChangesAreAuditedInFull(t *testing.T) {
+	t.Parallel()
+	c := apitest.StartAny(t, apitest.Options{})
+	c.Vault("ml")
+	var many []string
+	for i := range 100 {
+		many = append(many, fmt.Sprintf("db%03d.example.org:5432", i))
+	}
+	for _, a := range []struct {
+		allow, disallow []string
+		detail          string
+	}{
+		{many, nil, fmt.Sprintf("quota 10%%, allow %v, disallow []", many)},
+		{[]string{"z.example.org:1", many[0]}, many[99:], "quota 10%, allow [z.example.org:1], disallow [" + many[99] + "]"},
+	} {
+		must(c.Engineer.Vaults().Delegate(t.Context(), &hizov1.DelegateRequest{Name: "ml", Allow: a.allow, Disallow: a.disallow}))
+		found := must(c.Engineer.Audit().Search(t.Context(), &hizov1.SearchRequest{Action: "vault.delegate", Limit: 1}))
+		if got := found.GetRecords()[0].GetDetail(); got != a.detail {
+			t.Errorf("recorded %.80q, want %.80q", got, a.detail)
+		}
+	}
+}
+
+// Such a rotation finishes like any other, but the service still accepts the old value.
+func TestWhatAfterWebhookWithoutRetire(t *testing.T) {
+	t.Parallel()
+	c, ctx := startRotating(t, 1), t.Context()
+	hook := httptest.NewTLSServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
+	defer hook.Close()
+	c.Put("ml", "hook", "key", "sixteen bytes or more")
+	c.Put("ml", "api", "password", "leaked")
+	must(c.Engineer.Rotations().Set(ctx, &hizov1.SetRotationRequest{
+		Vault: "ml", Path: "api", Target: "webhook", EverySeconds: 86400, Options: map[string]string{
+			"url": hook.URL, "admin": "ml/hook", "actions": "apply,verify",
+			"ca": string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: hook.Certificate().Raw})),
+		},
+	}))
+	must(c.Engineer.Secrets().Reveal(ctx, &hizov1.RevealRequest{Vault: "ml", Path: "api", Field: "password"}))
+	what := func(want string) {
+		t.Helper()
+		var got []string
+		for _, v := range must(c.Engineer.Audit().What(ctx, &hizov1.WhatRequest{Principal: "user/alice"})).Values {
+			if v.Last.Resource == "ml/api" && v.Last.How == "reveal" {
+				got = append(got, v.State+" "+v.Remedy)
+			}
+		}
+		if got := strings.Join(got, ", "); got != want {
+			t.Errorf("got %q, want %q", got, want)
+		}
+	}
+	what("valid rotate, valid replace")
+	must(c.Engineer.Rotations().Run(ctx, &hizov1.RunRotationRequest{Vault: "ml", Path: "api"}))
+	c.Await("the rotation", func() bool { return len(c.Leader().Store().RotationHistory("ml", "api")) > 0 })
+	what("unknown replace")
 }

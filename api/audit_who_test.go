@@ -26,12 +26,16 @@ import (
 	"github.com/hizo/hizo/cluster/target/generated"
 	"github.com/hizo/hizo/cluster/target/postgres"
 	"github.com/hizo/hizo/cluster/target/servertest"
+	"github.com/hizo/hizo/cluster/target/targettest"
+	"github.com/hizo/hizo/cluster/target/webhook"
 )
 
 // startRotating starts a cluster in which automatic rotation is configured for the field "password"
 // of the secret ml/key.
 func startRotating(t *testing.T, nodes int) *apitest.Cluster {
-	rotations := rotate.New(rotate.Config{Targets: map[string]target.Target{"generated": generated.New()}})
+	rotations := rotate.New(rotate.Config{Targets: map[string]target.Target{
+		"generated": generated.New(), "webhook": webhook.New(targettest.Loopback),
+	}})
 	c := apitest.Start(t, apitest.Options{
 		StableLeader: true,
 		Options: clustertest.Options{Nodes: nodes, LeaderTasks: func(string) []cluster.LeaderTask {

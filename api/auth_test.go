@@ -294,10 +294,7 @@ func TestTokensExpireByClusterTime(t *testing.T) {
 	if _, err := s.Auth().WhoAmI(ctx, &hizov1.WhoAmIRequest{}); apitest.Reason(err) != hizov1.ReasonUnauthenticated {
 		t.Errorf("an expired token: %v", err)
 	}
-	for rec, err := range c.Leader().Store().AuditRecords(before, c.Leader().Store().AuditSize()) {
-		if err != nil {
-			t.Fatal(err)
-		}
+	for _, rec := range auditLog(t, c, before) {
 		if rec.Action == "whoami" { // rejected by validation, so it has no audit record
 			t.Errorf("%+v", rec)
 		}

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/hizo/hizo/api/apitest"
+	"github.com/hizo/hizo/api/auth"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/cluster"
 	"github.com/hizo/hizo/cluster/audit"
@@ -98,7 +99,10 @@ func TestBackupComesBack(t *testing.T) {
 	old := apitest.Start(t, apitest.Options{})
 	old.Vault("ml")
 	old.Put("ml", "db", "password", "canary-backup-value")
-	token := old.Engineer.Token
+	hash := must(auth.ParseToken(auth.AccessToken, old.Engineer.Token)).Hash()
+	if _, ok := old.Leader().Store().Token(hash[:]); !ok {
+		t.Fatal("the old cluster does not have the token")
+	}
 	file, trust := backedUp(t, old.Cluster)
 	if bytes.Contains(file, []byte("canary-backup-value")) || bytes.Contains(file, []byte("ml/db")) {
 		t.Error("the file shows what it holds")
@@ -144,7 +148,6 @@ func TestBackupComesBack(t *testing.T) {
 	if s, ok := n.Store().Secret("ml", "db"); !ok || s.Current != 1 {
 		t.Errorf("the secret: %+v", s)
 	}
-	hash := sha256.Sum256([]byte(token))
 	if _, ok := n.Store().Token(hash[:]); ok {
 		t.Error("a token of the old cluster lives")
 	}

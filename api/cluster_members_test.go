@@ -11,7 +11,6 @@ import (
 	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/cluster/clustertest"
-	"github.com/hizo/hizo/fsm"
 )
 
 // An Operator can promote nodes to voters and demote them. Each change is audited, and a change
@@ -186,10 +185,6 @@ func TestTwoRemovalsAtOnce(t *testing.T) {
 	if got, err := op.Cluster().Members(ctx, &hizov1.MembersRequest{}); err != nil || len(got.GetMembers()) != 2 {
 		t.Errorf("the cluster afterwards: %v, %v", got, err)
 	}
-}
-
-func decision(d fsm.Decision) string {
-	return map[fsm.Decision]string{fsm.Allowed: "allowed", fsm.Denied: "denied", fsm.Failed: "failed"}[d]
 }
 
 func TestMembershipSettings(t *testing.T) {

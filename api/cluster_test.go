@@ -86,7 +86,7 @@ func TestInitAndUnseal(t *testing.T) {
 		t.Error("an unknown service has a health")
 	}
 
-	classic, err := age.GenerateX25519Identity()
+	classic, err := age.GenerateX25519Identity() //nolint:staticcheck // key holders may have such keys
 	if err != nil {
 		t.Fatal(err)
 	}

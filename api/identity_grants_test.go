@@ -281,3 +281,22 @@ func TestDormantGrantsAreListed(t *testing.T) {
 		t.Errorf("listed are %s, want %s", got, want)
 	}
 }
+
+// Revoking a policy keeps its forbid statements as they were written. Cedar's own printer would make
+// these longer than a policy may be.
+func TestRevokedPolicyKeepsItsForbids(t *testing.T) {
+	t.Parallel()
+	c := apitest.StartAny(t, apitest.Options{})
+	ctx, eve := t.Context(), c.User("eve", "SecurityEngineer")
+	const permit = `// für; dave
+@id("a;") permit(principal==Hizo::User::"dave",action==Hizo::Action::"list",resource);`
+	forbid := `/* ü; */@id("b")forbid(principal,action==Hizo::Action::"inject",resource)when{resource.path=="` +
+		strings.Repeat(";", 155) + `"};`
+	forbids := strings.Repeat(forbid, 31)
+	must(eve.Policies().PutPolicy(ctx, &hizov1.PutPolicyRequest{Name: "big", Text: permit + forbids + permit + forbids}))
+	must(c.Engineer.Identities().RevokeGrant(ctx, &hizov1.RevokeGrantRequest{User: "eve", Grant: "policy/big"}))
+	p, err := c.Engineer.Policies().GetPolicy(ctx, &hizov1.GetPolicyRequest{Name: "big"})
+	if err != nil || p.GetText() != forbids+forbids {
+		t.Errorf("left is %.300q: %v", p.GetText(), err)
+	}
+}

@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"testing"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/hizo/hizo/api/apitest"
 	"github.com/hizo/hizo/api/hizov1"
 )
@@ -55,6 +57,59 @@ func TestPatternsNameTheOwner(t *testing.T) {
 		}})
 		if apitest.Reason(err) != a.reason {
 			t.Errorf("%s %s: %v", a.claim, a.comparison, err)
+		}
+	}
+}
+
+// A login stores only the claims that its binding names, and its expiry is fixed. So it cannot be
+// checked against a binding that names another claim or allows less time.
+func TestStricterBindingRevokesLogins(t *testing.T) {
+	t.Parallel()
+	c := startCI(t)
+	for change, a := range map[string]struct {
+		binding *hizov1.Binding
+		reason  string
+	}{
+		"condition":   {&hizov1.Binding{Condition: `!context.claims.hasTag("actor")`}, hizov1.ReasonUnauthenticated},
+		"carry":       {&hizov1.Binding{Carry: []string{"actor"}}, hizov1.ReasonUnauthenticated},
+		"less time":   {&hizov1.Binding{MaxTtlSeconds: 60}, hizov1.ReasonUnauthenticated},
+		"more time":   {&hizov1.Binding{MaxTtlSeconds: 7200}, ""},
+		"known claim": {&hizov1.Binding{Condition: `context.claims.hasTag("sub")`}, ""},
+	} {
+		b := &hizov1.Binding{Name: "ml/main", Issuer: "ci", Workload: "ml/train", Match: match("repository", "org/model")}
+		c.bind(b)
+		s := c.login(map[string]any{"actor": "mallory"})
+		proto.Merge(b, a.binding)
+		if c.bind(b); alive(t, s) != a.reason {
+			t.Errorf("%s: the login gets %q, want %q", change, alive(t, s), a.reason)
+		}
+	}
+}
+
+// A login does not keep the token that it was made with, so it cannot be checked against a stricter issuer.
+func TestStricterIssuerRevokesLogins(t *testing.T) {
+	t.Parallel()
+	c := startCI(t)
+	c.bind(&hizov1.Binding{Name: "ml/main", Issuer: "ci", Workload: "ml/train", Match: match("repository", "org/model")})
+	for change, a := range map[string]struct {
+		issuer *hizov1.Issuer
+		reason string
+	}{
+		"url":            {&hizov1.Issuer{Url: "https://other.example"}, hizov1.ReasonUnauthenticated},
+		"audience":       {&hizov1.Issuer{Audiences: []string{"other"}}, hizov1.ReasonUnauthenticated},
+		"algorithm":      {&hizov1.Issuer{Algorithms: []string{"RS256"}}, hizov1.ReasonUnauthenticated},
+		"once":           {&hizov1.Issuer{Once: true}, hizov1.ReasonUnauthenticated},
+		"less age":       {&hizov1.Issuer{MaxAgeSeconds: 60}, hizov1.ReasonUnauthenticated},
+		"more age":       {&hizov1.Issuer{MaxAgeSeconds: 26 * 3600}, ""},
+		"more audiences": {&hizov1.Issuer{Audiences: []string{"other", c.audience}}, ""},
+		"nothing":        {&hizov1.Issuer{}, ""},
+	} {
+		i := &hizov1.Issuer{Name: "ci", Url: c.URL, Keys: c.JWKS()}
+		c.issuer(i)
+		s := c.login(nil)
+		proto.Merge(i, a.issuer)
+		if c.issuer(i); alive(t, s) != a.reason {
+			t.Errorf("%s: the login gets %q, want %q", change, alive(t, s), a.reason)
 		}
 	}
 }

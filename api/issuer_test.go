@@ -525,18 +525,18 @@ func TestIssuersAndBindings(t *testing.T) {
 		}), hizov1.ReasonInvalid},
 		"one's own repository": {b(func(b *hizov1.Binding) { b.Issuer = "github" }), ""},
 		"delete what is not": {
-			errOnly(c.Engineer.Issuers().DeleteBinding(ctx, &hizov1.DeleteBindingRequest{Name: "ml/x"})),
+			errorOf(c.Engineer.Issuers().DeleteBinding(ctx, &hizov1.DeleteBindingRequest{Name: "ml/x"})),
 			hizov1.ReasonNotFound,
 		},
 		"get what is not": {
-			errOnly(c.Engineer.Issuers().GetIssuer(ctx, &hizov1.GetIssuerRequest{Name: "x"})), hizov1.ReasonNotFound,
+			errorOf(c.Engineer.Issuers().GetIssuer(ctx, &hizov1.GetIssuerRequest{Name: "x"})), hizov1.ReasonNotFound,
 		},
 		"test what is not": {
-			errOnly(c.Engineer.Issuers().TestBinding(ctx, &hizov1.TestBindingRequest{Name: "ml/x", Token: "y"})),
+			errorOf(c.Engineer.Issuers().TestBinding(ctx, &hizov1.TestBindingRequest{Name: "ml/x", Token: "y"})),
 			hizov1.ReasonNotFound,
 		},
 		"a workload may not put": {
-			errOnly(c.login(nil).Issuers().PutBinding(ctx, &hizov1.PutBindingRequest{
+			errorOf(c.login(nil).Issuers().PutBinding(ctx, &hizov1.PutBindingRequest{
 				Binding: &hizov1.Binding{Name: "ml/b", Issuer: "ci", Workload: "ml/train", Match: match("a", "b")},
 			})), hizov1.ReasonPermissionDenied,
 		},
@@ -613,8 +613,6 @@ func TestOutsidersSatisfyNoBinding(t *testing.T) {
 	}
 }
 
-func errOnly[T any](_ T, err error) error { return err }
-
 func TestBindingIsTested(t *testing.T) {
 	t.Parallel()
 	c := startCI(t)
@@ -661,13 +659,6 @@ func TestBindingIsTested(t *testing.T) {
 		&hizov1.SearchRequest{Action: "binding.test"})).GetRecords()); n != 8 {
 		t.Errorf("%d records", n)
 	}
-}
-
-func must[T any](v T, err error) T {
-	if err != nil {
-		panic(err)
-	}
-	return v
 }
 
 // While identity providers are down, status never calls them healthy, and retried logins do not use

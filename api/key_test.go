@@ -2,8 +2,10 @@ package api_test
 
 import (
 	"bytes"
+	"crypto/sha256"
 	"errors"
 	"fmt"
+	"strings"
 	"testing"
 	"time"
 
@@ -395,6 +397,18 @@ func TestKeyHolderSharesRotation(t *testing.T) {
 		return !bytes.Equal(now.KeyHolderDeal, was.KeyHolderDeal) && now.RootGeneration == was.RootGeneration+1 &&
 			!n.Status().Sealed
 	})
+	fingerprint := fmt.Sprintf("%.8x", sha256.Sum256([]byte(recipients[2])))
+	for _, action := range []string{"keys.holders", "key-holders.commit"} {
+		got := must(c.Engineer.Audit().Search(ctx, &hizov1.SearchRequest{Action: action, Decision: "allowed"}))
+		if detail := got.Records[0].Detail; !strings.Contains(detail, "threshold=2") ||
+			!strings.Contains(detail, fingerprint) {
+			t.Errorf("%s is audited as %q", action, detail)
+		}
+	}
+	status := must(operator.Overview().GetOverview(ctx, &hizov1.GetOverviewRequest{}))
+	if !strings.Contains(status.String(), "key.shares-replaced") {
+		t.Errorf("the status is silent about the new key holders: %v", status)
+	}
 	if err := unseal(c.Shares[0]); !errors.Is(err, shares.ErrOtherDeal) {
 		t.Errorf("an old share: %v", err)
 	}

@@ -371,11 +371,7 @@ func TestRatesAndStreams(t *testing.T) {
 // decision. It includes the calls that are counted in aggregated records.
 func counted(t *testing.T, c *apitest.Cluster, principal, action string, decision fsm.Decision) (total uint32) {
 	t.Helper()
-	store := c.Leader().Store()
-	for rec, err := range store.AuditRecords(0, store.AuditSize()) {
-		if err != nil {
-			t.Fatal(err)
-		}
+	for _, rec := range auditLog(t, c, 0) {
 		if rec.Principal == principal && rec.Action == action && rec.Decision == decision {
 			total += rec.Count
 		}
@@ -386,30 +382,12 @@ func counted(t *testing.T, c *apitest.Cluster, principal, action string, decisio
 // deniedOneByOne returns how many denials of a principal have their own audit record.
 func deniedOneByOne(t *testing.T, c *apitest.Cluster, principal string) (n int) {
 	t.Helper()
-	store := c.Leader().Store()
-	for rec, err := range store.AuditRecords(0, store.AuditSize()) {
-		if err != nil {
-			t.Fatal(err)
-		}
+	for _, rec := range auditLog(t, c, 0) {
 		if rec.Principal == principal && rec.Decision == fsm.Denied && !strings.Contains(rec.Detail, "rate limit") {
 			n++
 		}
 	}
 	return n
-}
-
-func reasonOf(err error) string {
-	if err == nil {
-		return ""
-	}
-	for _, d := range status.Convert(err).Details() {
-		if info, ok := d.(interface {
-			GetReason() string
-		}); ok {
-			return info.GetReason()
-		}
-	}
-	return status.Code(err).String()
 }
 
 // Every call rejects non-canonical names during validation, without an audit record.
@@ -461,11 +439,7 @@ func TestNonCanonicalNamesAreRejected(t *testing.T) {
 	}); apitest.Reason(err) != hizov1.ReasonInvalid {
 		t.Errorf("a shipped policy's name: %v", err)
 	}
-	store := c.Leader().Store()
-	for r, err := range store.AuditRecords(before, store.AuditSize()) {
-		if err != nil {
-			t.Fatal(err)
-		}
+	for _, r := range auditLog(t, c, before) {
 		if !strings.HasPrefix(r.Principal, "node/") { // background tasks on the leader may write audit records at any time
 			t.Errorf("a record of what was rejected by validation: %+v", r)
 		}

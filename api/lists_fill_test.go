@@ -66,8 +66,6 @@ func padded(i, size int) string { return fmt.Sprintf("n%0*d", size-1, i) }
 
 func idOf(i int) [16]byte { return [16]byte([]byte(padded(i, 16))) }
 
-func errOf[T any](_ T, err error) error { return err }
-
 // each calls do(i) for every i from 0 to n-1. The calls run concurrently, so that their commands
 // are batched into large log entries.
 func (f *filler) each(n int, do func(i int) error) {
@@ -187,7 +185,7 @@ func (f *filler) federation() {
 func (f *filler) vaults() {
 	n := fsm.MaxKeys - len(f.Leader().Store().Keys())
 	f.each(n, func(i int) error {
-		return errOf(f.Engineer.Vaults().CreateVault(f.t.Context(),
+		return errorOf(f.Engineer.Vaults().CreateVault(f.t.Context(),
 			&hizov1.CreateVaultRequest{Name: padded(i, name.MaxVault)}))
 	})
 	f.apply(n, func(i int) fsm.Body {

@@ -277,7 +277,8 @@ func turnPage(request, page proto.Message) bool {
 }
 
 func fillPolicies(f *filler) {
-	f.check(errOf(f.Engineer.Identities().CreateWorkload(f.t.Context(), &hizov1.CreateWorkloadRequest{Name: "ml/train"})))
+	f.check(errorOf(f.Engineer.Identities().CreateWorkload(f.t.Context(),
+		&hizov1.CreateWorkloadRequest{Name: "ml/train"})))
 	f.policies()
 	e, err := f.Engineer.Policies().Explain(f.t.Context(), &hizov1.ExplainRequest{
 		Principal: "workload/ml/train", Action: "inject", Resource: "ml/db",
@@ -290,7 +291,7 @@ func fillPolicies(f *filler) {
 
 func fillSecrets(f *filler) {
 	put := func(path string) error {
-		return errOf(f.Engineer.Secrets().Put(f.t.Context(), &hizov1.PutRequest{
+		return errorOf(f.Engineer.Secrets().Put(f.t.Context(), &hizov1.PutRequest{
 			Vault: "ml", Path: path, Fields: map[string][]byte{"a": {1}},
 		}))
 	}
@@ -313,24 +314,24 @@ func fillPipelines(f *filler) {
 			Name: padded(i, name.MaxVariable), Reference: "hizo://ml/" + padded(i, name.MaxPath) + "#a",
 		})
 	}
-	f.check(errOf(pipelines.CreatePipeline(ctx, create)))
+	f.check(errorOf(pipelines.CreatePipeline(ctx, create)))
 	for some := range slices.Chunk(set.Set, fsm.MaxPipelineVariables/2) { // two calls, because this many long names don't fit in one audit record
 		set.Set = some
-		f.check(errOf(pipelines.SetVariables(ctx, set)))
+		f.check(errorOf(pipelines.SetVariables(ctx, set)))
 	}
 	allow := &hizov1.SetUsersRequest{Vault: "ml", Name: "full"}
 	for i := range fsm.MaxPipelineUsers {
 		allow.Users = append(allow.Users, padded(i, name.MaxUser))
 	}
 	f.apply(len(allow.Users), func(i int) fsm.Body { return &fsm.UserPut{User: fsm.User{Name: allow.Users[i]}} })
-	f.check(errOf(pipelines.SetUsers(ctx, allow)))
+	f.check(errorOf(pipelines.SetUsers(ctx, allow)))
 	for range fsm.MaxPipelineKeys - 1 {
-		f.check(errOf(pipelines.RotatePipelineKey(ctx, &hizov1.RotatePipelineKeyRequest{
+		f.check(errorOf(pipelines.RotatePipelineKey(ctx, &hizov1.RotatePipelineKeyRequest{
 			Vault: "ml", Name: "full", KeepSeconds: 3600,
 		})))
 	}
 	f.each(fsm.MaxPipelines-1, func(i int) error {
-		return errOf(pipelines.CreatePipeline(ctx, &hizov1.CreatePipelineRequest{
+		return errorOf(pipelines.CreatePipeline(ctx, &hizov1.CreatePipelineRequest{
 			Vault: "ml", Name: padded(i, name.MaxPipeline),
 		}))
 	})
@@ -367,6 +368,7 @@ func fillAudit(f *filler) {
 			Action: "long", Decision: fsm.Allowed, Detail: padded(i, 1024),
 			Policies: slices.Repeat([]string{padded(i, 64)}, 32),
 		}
-		return errOf(f.Nodes[0].Propose(f.t.Context(), fsm.Command{Principal: "user/alice", Audits: []fsm.Audit{long}}))
+		return errorOf(f.Nodes[0].Propose(f.t.Context(),
+			fsm.Command{Principal: "user/alice", Audits: []fsm.Audit{long}}))
 	})
 }

@@ -78,6 +78,27 @@ func TestCheckAgreesWithTheRun(t *testing.T) {
 	}
 }
 
+func TestCheckRemembersAMissingPermission(t *testing.T) {
+	t.Parallel()
+	p, ctx := startPipelines(t), t.Context()
+	p.create("train")
+	p.mustSet("train", "V=hizo://ml/db#password")
+	p.fails(errorOf(p.run(p.Engineer, "ml/train")), "not allowed to run")
+	p.fails(errorOf(p.run(p.train, "ml/train")), "does not run")
+	p.ok(p.allow(p.Engineer, p.Engineer.Principal, true))
+	must(p.Engineer.Pipelines().SetIdentities(ctx,
+		&hizov1.SetIdentitiesRequest{Vault: "ml", Name: "train", Add: []string{"train"}}))
+	got := must(p.owner.Pipelines().Check(ctx, &hizov1.CheckPipelineRequest{Vault: "ml", Name: "train", WithRuns: true}))
+	if len(got.Denials) != 2 {
+		t.Fatalf("denials: %v", got.Denials)
+	}
+	for _, d := range got.Denials {
+		if !strings.Contains(d.Why, "was not allowed to run") || d.Missing != "" {
+			t.Errorf("%v", d)
+		}
+	}
+}
+
 func TestWhoCanGetAValue(t *testing.T) {
 	t.Parallel()
 	p, ctx := startPipelines(t), t.Context()

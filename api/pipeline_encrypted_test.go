@@ -611,8 +611,6 @@ func testNewNamesAreGrants(t *testing.T, p *pipelines) {
 	rejected("removed in between", p.set(p.owner, "train", "OLD"), denied, "adds a variable")
 }
 
-func errorOf[T any](_ T, err error) error { return err }
-
 // A request returns no secret values if access is revoked between the request's authorization and
 // the moment its audit record is applied.
 func testWhatCommittedInBetweenCounts(t *testing.T, p *pipelines) {

@@ -9,6 +9,9 @@ import (
 	"testing"
 	"time"
 
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/metadata"
+
 	"github.com/hizo/hizo/api"
 	"github.com/hizo/hizo/api/apitest"
 	"github.com/hizo/hizo/api/encryptedvar"
@@ -248,5 +251,40 @@ func testPipelineWithoutValues(t *testing.T, p *pipelines) {
 	if r := p.newest("workload/ml/train", 1)[0]; r.GetAction() != "open" || r.GetResource() != "ml/train" ||
 		r.GetDetail() != "no values" {
 		t.Errorf("record %v", r)
+	}
+}
+
+// A typo must not look like a revocation.
+func TestRevokingNothingIsAnError(t *testing.T) {
+	t.Parallel()
+	c, ctx := apitest.Start(t, alone(api.Limits{})), t.Context()
+	c.Vault("ml")
+	pipelines := c.Engineer.Pipelines()
+	for _, n := range []string{"train", "eval"} {
+		must(c.Engineer.Identities().CreateWorkload(ctx, &hizov1.CreateWorkloadRequest{Name: "ml/" + n}))
+		must(pipelines.CreatePipeline(ctx, &hizov1.CreatePipelineRequest{Vault: "ml", Name: n, Identities: []string{n}}))
+	}
+	must(pipelines.SetUsers(ctx, &hizov1.SetUsersRequest{Vault: "ml", Name: "train", Users: []string{"group/vision"}}))
+	revoke := func(req *hizov1.RevokeLeasesRequest, opts ...grpc.CallOption) error {
+		return errorOf(c.Engineer.Leases().Revoke(ctx, req, opts...))
+	}
+	for what, err := range map[string]error{
+		"role":     revoke(&hizov1.RevokeLeasesRequest{Role: "ml/typo"}),
+		"pipeline": revoke(&hizov1.RevokeLeasesRequest{Pipeline: "ml/typo"}),
+		"workload": revoke(&hizov1.RevokeLeasesRequest{Identity: "workload/ml/typo"}),
+		"another pipeline's workload": errorOf(pipelines.SetIdentities(ctx,
+			&hizov1.SetIdentitiesRequest{Vault: "ml", Name: "train", Remove: []string{"eval"}})),
+		"a group's member": errorOf(pipelines.SetUsers(ctx,
+			&hizov1.SetUsersRequest{Vault: "ml", Name: "train", Users: []string{"alice"}, Remove: true})),
+	} {
+		if apitest.Reason(err) != hizov1.ReasonNotFound {
+			t.Errorf("%s: %v", what, err)
+		}
+	}
+	for _, req := range []*hizov1.RevokeLeasesRequest{{Pipeline: "ml/train"}, {Claim: "job=1"}} {
+		var header metadata.MD
+		if err := revoke(req, grpc.Header(&header)); err != nil || len(header.Get(hizov1.MetaNotice)) != 1 {
+			t.Errorf("%v has no leases: %v, %v", req, err, header)
+		}
 	}
 }

@@ -1,12 +1,15 @@
 package api_test
 
 import (
+	"errors"
 	"slices"
 	"strings"
 	"testing"
 
 	"github.com/hizo/hizo/api/apitest"
 	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/cluster/clustertest"
+	"github.com/hizo/hizo/fsm"
 )
 
 func TestPolicies(t *testing.T) {
@@ -135,5 +138,51 @@ func TestPolicies(t *testing.T) {
 	if _, err := p.GetPolicy(ctx,
 		&hizov1.GetPolicyRequest{Name: "train"}); apitest.Reason(err) != hizov1.ReasonNotFound {
 		t.Errorf("the policy afterwards: %v", err)
+	}
+}
+
+// A later release may reject a policy that an earlier one has stored. Secrets are then out of reach,
+// because the policy may forbid something, but administrators can still repair it.
+func TestPolicyThatDoesNotCompileCanBeRepaired(t *testing.T) {
+	t.Parallel()
+	c := apitest.Start(t, apitest.Options{Options: clustertest.Options{Nodes: 1}})
+	ctx, bob := t.Context(), c.User("bob")
+	c.Vault("ml")
+	c.Put("ml", "db", "password", "x")
+	reveal := func() error {
+		return errorOf(c.Engineer.Secrets().Reveal(ctx, &hizov1.RevealRequest{Vault: "ml", Path: "db", Reason: "test"}))
+	}
+	if err := reveal(); err != nil {
+		t.Fatal(err)
+	}
+	node := c.Leader()
+	state, _ := node.Store().Cluster()
+	for _, n := range []string{"a", "b"} {
+		p := fsm.Policy{Name: n, Text: "forbid", By: "user/bob"}
+		p.MAC = must(must(node.Keyring()).MAC(state.MACGeneration, p.MACDomain(), p.MACBody()))
+		must(node.Term().Propose(ctx, &fsm.PolicyPut{Policy: p}, fsm.Audit{Action: "policy.put", Decision: fsm.Allowed}))
+	}
+	if err := reveal(); err == nil || !strings.Contains(err.Error(), "policy a does not compile") {
+		t.Errorf("reveal: %v", err)
+	}
+	remove := &hizov1.DeletePolicyRequest{Name: "b"}
+	if _, err := bob.Policies().DeletePolicy(ctx, remove); apitest.Reason(err) != hizov1.ReasonPermissionDenied {
+		t.Errorf("a user without a role deletes it: %v", err)
+	}
+	if _, err := c.Engineer.Identities().RevokeGrant(ctx, &hizov1.RevokeGrantRequest{
+		User: "bob", Grant: "policy/a",
+	}); apitest.Reason(err) != hizov1.ReasonConflict {
+		t.Errorf("revoked with what it may forbid: %v", err)
+	}
+	if _, err := c.Engineer.Policies().PutPolicy(ctx, &hizov1.PutPolicyRequest{
+		Name: "a", Text: `forbid (principal == Hizo::User::"bob", action, resource);`,
+	}); err != nil {
+		t.Fatalf("replace one of two: %v", err)
+	}
+	if err := reveal(); err == nil {
+		t.Error("revealed although b does not compile")
+	}
+	if err := errors.Join(errorOf(c.Engineer.Policies().DeletePolicy(ctx, remove)), reveal()); err != nil {
+		t.Error(err)
 	}
 }

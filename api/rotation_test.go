@@ -169,11 +169,7 @@ func TestRetirementWaits(t *testing.T) {
 	}
 	reason := func() (detail string) {
 		t.Helper()
-		store := c.Leader().Store()
-		for rec, err := range store.AuditRecords(0, store.AuditSize()) {
-			if err != nil {
-				t.Fatal(err)
-			}
+		for _, rec := range auditLog(t, c, 0) {
 			if rec.Action == "rotation.grace" {
 				detail = rec.Detail
 			}
@@ -323,6 +319,11 @@ func TestSetChangesOnlyNamedSettings(t *testing.T) {
 	if o := got.GetOptions(); o["host"] != "other" || o["admin"] != "ml/admin" || got.GetGraceSeconds() != 60 ||
 		got.GetNextRunUnix() != before.GetNextRunUnix() {
 		t.Errorf("before %v, after %v", before, got)
+	}
+	// The next change erases the host from the state, so the audit log must have it.
+	set := must(c.Engineer.Audit().Search(ctx, &hizov1.SearchRequest{Action: "rotation.set"})).Records[0]
+	if !strings.Contains(set.Detail, "contacts other:6379") {
+		t.Errorf("the change is audited as %q", set.Detail)
 	}
 }
 

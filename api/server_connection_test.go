@@ -120,11 +120,7 @@ func TestLargeUnauthenticatedResponsesAreCharged_Slow(t *testing.T) {
 // denialRecords returns the number of audit records for denied requests of the principal.
 func denialRecords(t *testing.T, c *apitest.Cluster, principal string) (n int) {
 	t.Helper()
-	store := c.Leader().Store()
-	for rec, err := range store.AuditRecords(0, store.AuditSize()) {
-		if err != nil {
-			t.Fatal(err)
-		}
+	for _, rec := range auditLog(t, c, 0) {
 		if rec.Principal == principal && rec.Decision == fsm.Denied {
 			n++
 		}

@@ -15,18 +15,7 @@ import (
 	"github.com/hizo/hizo/api/auth"
 	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/hizov1"
-	"github.com/hizo/hizo/cluster/clustertest"
 )
-
-func followers(c *apitest.Cluster) (leader *clustertest.Node, others []*clustertest.Node) {
-	leader = c.Leader()
-	for _, n := range c.Nodes {
-		if n != leader {
-			others = append(others, n)
-		}
-	}
-	return leader, others
-}
 
 // A call to a follower during a failover succeeds without a retry. The follower holds the call
 // until a new leader is elected, even if it has not yet noticed that the old leader is dead.

@@ -236,7 +236,7 @@ func TestInitSaysThatTheHSMFailed(t *testing.T) {
 	t.Parallel()
 	n := clustertest.New(t, clustertest.Options{Nodes: 1}).Nodes[0]
 	_, addr := serve(t, n, "token")
-	keyHolder, err := age.GenerateX25519Identity()
+	keyHolder, err := age.GenerateHybridIdentity()
 	if err != nil {
 		t.Fatal(err)
 	}

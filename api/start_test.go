@@ -231,25 +231,27 @@ func TestStart(t *testing.T) {
 		// before Start's own command commits.
 		revocations := map[string]func(ctx context.Context) error{
 			"workload disabled": func(ctx context.Context) error {
-				return errOnly(s.Engineer.Identities().DisableWorkload(ctx, &hizov1.DisableRequest{Name: "ml/" + s.name}))
+				return errorOf(s.Engineer.Identities().DisableWorkload(ctx,
+					&hizov1.DisableRequest{Name: "ml/" + s.name}))
 			},
 			"pipeline deleted": func(ctx context.Context) error {
-				return errOnly(s.Engineer.Pipelines().DeletePipeline(ctx,
+				return errorOf(s.Engineer.Pipelines().DeletePipeline(ctx,
 					&hizov1.DeletePipelineRequest{Vault: "ml", Name: s.name}))
 			},
 			"pipeline changed": func(context.Context) error { return s.set(s.Engineer, s.name, "A=hizo://ml/b#v") },
 			"policy added": func(ctx context.Context) error {
-				return errOnly(s.Engineer.Policies().PutPolicy(ctx, &hizov1.PutPolicyRequest{
+				return errorOf(s.Engineer.Policies().PutPolicy(ctx, &hizov1.PutPolicyRequest{
 					Name: s.name, Text: `forbid(principal == Hizo::Workload::"ml/` + s.name + `", action, resource);`,
 				}))
 			},
 		}
 		if credential.name == "JWT" || credential.name == "one-time JWT" {
 			revocations["binding deleted"] = func(ctx context.Context) error {
-				return errOnly(s.Engineer.Issuers().DeleteBinding(ctx, &hizov1.DeleteBindingRequest{Name: "ml/" + s.name}))
+				return errorOf(s.Engineer.Issuers().DeleteBinding(ctx,
+					&hizov1.DeleteBindingRequest{Name: "ml/" + s.name}))
 			}
 			revocations["binding narrowed"] = func(ctx context.Context) error {
-				return errOnly(s.Engineer.Issuers().PutBinding(ctx, &hizov1.PutBindingRequest{Binding: &hizov1.Binding{
+				return errorOf(s.Engineer.Issuers().PutBinding(ctx, &hizov1.PutBindingRequest{Binding: &hizov1.Binding{
 					Name: "ml/" + s.name, Issuer: s.name, Workload: s.name, Match: match("repository", "org/other"),
 				}}))
 			}

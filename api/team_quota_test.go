@@ -246,31 +246,31 @@ func TestQuotaExemptsOnlyRemovals(t *testing.T) {
 		Vault: "a", Name: "p", Identities: []string{"a/one"},
 	}))
 	as := q.Engineer // is not charged
-	errOf := func(_ any, err error) error { return err }
 	variables := func(set, unset []string) error {
 		req := &hizov1.SetVariablesRequest{Vault: "a", Name: "p", Unset: unset}
 		for _, n := range set {
 			req.Set = append(req.Set, &hizov1.PipelineVariable{Name: n, Reference: "hizo://a/db#password"})
 		}
-		return errOf(as.Pipelines().SetVariables(ctx, req))
+		return errorOf(as.Pipelines().SetVariables(ctx, req))
 	}
 	identities := func(add, remove []string) error {
-		return errOf(as.Pipelines().SetIdentities(ctx,
+		return errorOf(as.Pipelines().SetIdentities(ctx,
 			&hizov1.SetIdentitiesRequest{Vault: "a", Name: "p", Add: add, Remove: remove}))
 	}
 	offline := func(seconds uint32) error {
-		return errOf(as.Pipelines().SetOffline(ctx, &hizov1.SetOfflineRequest{Vault: "a", Name: "p", Seconds: seconds}))
+		return errorOf(as.Pipelines().SetOffline(ctx,
+			&hizov1.SetOfflineRequest{Vault: "a", Name: "p", Seconds: seconds}))
 	}
 	rotateKey := func(keep int64) error {
-		return errOf(as.Pipelines().RotatePipelineKey(ctx,
+		return errorOf(as.Pipelines().RotatePipelineKey(ctx,
 			&hizov1.RotatePipelineKeyRequest{Vault: "a", Name: "p", KeepSeconds: keep}))
 	}
 	users := func(remove bool) error {
-		return errOf(as.Pipelines().SetUsers(ctx,
+		return errorOf(as.Pipelines().SetUsers(ctx,
 			&hizov1.SetUsersRequest{Vault: "a", Name: "p", Users: []string{"lena"}, Remove: remove}))
 	}
 	enable := func(enable bool) error {
-		return errOf(as.Identities().DisableWorkload(ctx, &hizov1.DisableRequest{Name: "a/two", Enable: enable}))
+		return errorOf(as.Identities().DisableWorkload(ctx, &hizov1.DisableRequest{Name: "a/two", Enable: enable}))
 	}
 	var names []string
 	for i := range 200 {

@@ -8,7 +8,6 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/descriptorpb"
 
 	"github.com/hizo/hizo/api"
@@ -98,19 +97,21 @@ func (c *writerCluster) refer(pipeline, reference string) error {
 func (c *writerCluster) changes(as *apitest.Session, path, field string) map[string]func() error {
 	s, fields := as.Secrets(), map[string][]byte{field: []byte("new")}
 	versions := &hizov1.ChangeVersionsRequest{Vault: "a", Path: path, Versions: []uint32{1}}
-	errOf := func(_ proto.Message, err error) error { return err }
 	return map[string]func() error{
-		"Put": func() error { return errOf(s.Put(c.ctx, &hizov1.PutRequest{Vault: "a", Path: path, Fields: fields})) },
+		"Put": func() error {
+			return errorOf(s.Put(c.ctx,
+				&hizov1.PutRequest{Vault: "a", Path: path, Fields: fields}))
+		},
 		"Update": func() error {
-			return errOf(s.Update(c.ctx, &hizov1.UpdateRequest{Vault: "a", Path: path, Set: fields}))
+			return errorOf(s.Update(c.ctx, &hizov1.UpdateRequest{Vault: "a", Path: path, Set: fields}))
 		},
 		"PutMetadata": func() error {
-			return errOf(s.PutMetadata(c.ctx, &hizov1.PutMetadataRequest{Vault: "a", Path: path, Replace: true}))
+			return errorOf(s.PutMetadata(c.ctx, &hizov1.PutMetadataRequest{Vault: "a", Path: path, Replace: true}))
 		},
-		"Delete":   func() error { return errOf(s.Delete(c.ctx, versions)) },
-		"Undelete": func() error { return errOf(s.Undelete(c.ctx, versions)) },
-		"Destroy":  func() error { return errOf(s.Destroy(c.ctx, versions)) },
-		"Purge":    func() error { return errOf(s.Purge(c.ctx, &hizov1.PurgeRequest{Vault: "a", Path: path})) },
+		"Delete":   func() error { return errorOf(s.Delete(c.ctx, versions)) },
+		"Undelete": func() error { return errorOf(s.Undelete(c.ctx, versions)) },
+		"Destroy":  func() error { return errorOf(s.Destroy(c.ctx, versions)) },
+		"Purge":    func() error { return errorOf(s.Purge(c.ctx, &hizov1.PurgeRequest{Vault: "a", Path: path})) },
 	}
 }
 

@@ -68,7 +68,8 @@ func TestIdleWatchesEnd(t *testing.T) {
 	c.Vault("ml")
 	ctx := t.Context()
 	revoke := func(w string) error {
-		return only(c.Engineer.Identities().RevokeTokens(ctx, &hizov1.RevokeTokensRequest{Principal: "workload/ml/" + w}))
+		return errorOf(c.Engineer.Identities().RevokeTokens(ctx,
+			&hizov1.RevokeTokensRequest{Principal: "workload/ml/" + w}))
 	}
 	late := time.Now().Add(3 * time.Minute).UTC().Format(time.RFC3339)
 	for _, tc := range []struct {
@@ -77,10 +78,10 @@ func TestIdleWatchesEnd(t *testing.T) {
 	}{
 		{"revoked", "", hizov1.ReasonUnauthenticated, revoke},
 		{"disabled", "", hizov1.ReasonUnauthenticated, func(w string) error {
-			return only(c.Engineer.Identities().DisableWorkload(ctx, &hizov1.DisableRequest{Name: "ml/" + w}))
+			return errorOf(c.Engineer.Identities().DisableWorkload(ctx, &hizov1.DisableRequest{Name: "ml/" + w}))
 		}},
 		{"policy", "", hizov1.ReasonPermissionDenied, func(w string) error {
-			return only(c.Engineer.Policies().DeletePolicy(ctx, &hizov1.DeletePolicyRequest{Name: "workload-" + w}))
+			return errorOf(c.Engineer.Policies().DeletePolicy(ctx, &hizov1.DeletePolicyRequest{Name: "workload-" + w}))
 		}},
 		{"second-change", "", hizov1.ReasonUnauthenticated, func(w string) error {
 			c.Workload("ml/other", fmt.Sprintf(mayInject, "other", "db"))
@@ -91,7 +92,7 @@ func TestIdleWatchesEnd(t *testing.T) {
 			hizov1.ReasonPermissionDenied, func(string) error { clock.Advance(4 * time.Minute); return nil },
 		},
 		{"sealed", "", hizov1.ReasonSealed, func(string) error {
-			return only(c.Engineer.Cluster().Seal(ctx, &hizov1.SealRequest{}))
+			return errorOf(c.Engineer.Cluster().Seal(ctx, &hizov1.SealRequest{}))
 		}},
 	} {
 		w := c.Workload("ml/"+tc.name, fmt.Sprintf(mayInject, tc.name, "db")+tc.forbid)
@@ -103,7 +104,7 @@ func TestIdleWatchesEnd(t *testing.T) {
 			t.Fatal(err)
 		}
 		ended := make(chan error, 1)
-		go func() { ended <- only(stream.Recv()) }()
+		go func() { ended <- errorOf(stream.Recv()) }()
 		select {
 		case err := <-ended:
 			if why(err) != tc.reason {

@@ -498,10 +498,7 @@ forbid(principal == Hizo::User::"olga", action == Hizo::Action::"watch", resourc
 // leader, and returns them.
 func watchRecords(t *testing.T, c *apitest.Cluster, seq uint64) (out []string) {
 	t.Helper()
-	for rec, err := range c.Leader().Store().AuditRecords(seq, c.Leader().Store().AuditSize()) {
-		if err != nil {
-			t.Fatal(err)
-		}
+	for _, rec := range auditLog(t, c, seq) {
 		if rec.Action == "watch" {
 			decision := map[fsm.Decision]string{
 				fsm.Allowed: "allowed", fsm.Denied: "denied", fsm.Failed: "failed",
@@ -833,14 +830,14 @@ func TestConsumers(t *testing.T) {
 		"not granted": train.Consumer(client.ConsumerConfig{}).Use(ctx, map[string]uint32{"ml/other": 1}),
 		"in part":     train.Consumer(client.ConsumerConfig{}).Use(ctx, map[string]uint32{"ml/db": 1, "ml/other": 1}),
 		"a user":      c.Engineer.Consumer(client.ConsumerConfig{}).Use(ctx, map[string]uint32{"ml/db": 1}),
-		"a lister":    only(eval.Watches().ListConsumers(ctx, &hizov1.ListConsumersRequest{Vault: "ml"})),
+		"a lister":    errorOf(eval.Watches().ListConsumers(ctx, &hizov1.ListConsumersRequest{Vault: "ml"})),
 	} {
 		if why(err) != hizov1.ReasonPermissionDenied {
 			t.Errorf("%s: %v", what, err)
 		}
 	}
 	ack := func(s *apitest.Session, id string, uses ...*hizov1.ConsumerUse) error {
-		return only(s.Watches().AckConsumer(ctx, &hizov1.AckConsumerRequest{Id: id, Uses: uses}))
+		return errorOf(s.Watches().AckConsumer(ctx, &hizov1.AckConsumerRequest{Id: id, Uses: uses}))
 	}
 	db := func(version uint32) *hizov1.ConsumerUse {
 		return &hizov1.ConsumerUse{Vault: "ml", Path: "db", Version: version}
@@ -848,7 +845,7 @@ func TestConsumers(t *testing.T) {
 	for what, err := range map[string]error{
 		"ack of another":  ack(eval, "run-1", db(2)),
 		"beat of another": ack(eval, "run-1"),
-		"leave another":   only(eval.Watches().LeaveConsumer(ctx, &hizov1.LeaveConsumerRequest{Id: "run-1"})),
+		"leave another":   errorOf(eval.Watches().LeaveConsumer(ctx, &hizov1.LeaveConsumerRequest{Id: "run-1"})),
 		"to come":         ack(train, "run-1", db(3)),
 	} {
 		if why(err) != hizov1.ReasonNotFound {
@@ -857,10 +854,10 @@ func TestConsumers(t *testing.T) {
 	}
 	for what, err := range map[string]error{
 		"id": ack(train, "run/1"), "twice": ack(train, "run-1", db(1), db(2)),
-		"ttl": only(train.Watches().RegisterConsumer(ctx, &hizov1.RegisterConsumerRequest{
+		"ttl": errorOf(train.Watches().RegisterConsumer(ctx, &hizov1.RegisterConsumerRequest{
 			Id: "x", TtlSeconds: 1, Uses: []*hizov1.ConsumerUse{db(1)},
 		})),
-		"no": only(train.Watches().RegisterConsumer(ctx, &hizov1.RegisterConsumerRequest{Id: "x"})),
+		"no": errorOf(train.Watches().RegisterConsumer(ctx, &hizov1.RegisterConsumerRequest{Id: "x"})),
 	} {
 		if why(err) != hizov1.ReasonInvalid {
 			t.Errorf("%s: %v", what, err)
@@ -870,10 +867,7 @@ func TestConsumers(t *testing.T) {
 
 	// Each registration and acknowledgment is audited, with its version.
 	var records []string
-	for rec, err := range c.Leader().Store().AuditRecords(0, c.Leader().Store().AuditSize()) {
-		if err != nil {
-			t.Fatal(err)
-		}
+	for _, rec := range auditLog(t, c, 0) {
 		if rec.Action == "consume" && rec.Outcome == fsm.CodeOK {
 			records = append(records, fmt.Sprintf("%s %s@%d %s", rec.Principal, rec.Resource, rec.Version, rec.Detail))
 		}
@@ -965,25 +959,11 @@ func TestHeartbeatsAreOneRecord(t *testing.T) {
 	}
 }
 
-// why returns the reason of an error from the server or from the client library.
-func why(err error) string {
-	if e, ok := errors.AsType[*client.Error](err); ok {
-		return e.Reason
-	}
-	return reasonOf(err)
-}
-
-func only[T any](_ T, err error) error { return err }
-
 func TestAWatchIsAuditedAgainWhenItsVaultIsCreated(t *testing.T) {
 	t.Parallel()
 	c := apitest.Start(t, apitest.Options{Options: clustertest.Options{Nodes: 1}})
 	watched := func() (names []string) {
-		store := c.Leader().Store()
-		for rec, err := range store.AuditRecords(0, store.AuditSize()) {
-			if err != nil {
-				t.Fatal(err)
-			}
+		for _, rec := range auditLog(t, c, 0) {
 			if rec.Action == "watch" {
 				names = append(names, rec.Resource)
 			}

@@ -55,16 +55,25 @@ func (c *canary) needle(name, value string) string {
 // search looks for.
 func (c *canary) fresh(name string) string { return c.needle(name, rand.Text()) }
 
-// secretly runs a hizo command that is meant to print a secret. Its standard output is excluded
-// from the leak search.
-func (c *canary) secretly(env []string, stdin string, args ...string) string {
+// unsearched runs a hizo command whose output is excluded from the leak search.
+func (c *canary) unsearched(args ...string) result {
 	c.t.Helper()
 	c.mu.Lock()
 	before := c.said.Len()
 	c.mu.Unlock()
-	r := c.hizoWith(env, stdin, args...)
+	r := c.hizo("", args...)
 	c.mu.Lock()
+	defer c.mu.Unlock()
 	c.said.Truncate(before)
+	return r
+}
+
+// secretly runs a hizo command that is meant to print a secret. Its standard output is excluded
+// from the leak search.
+func (c *canary) secretly(args ...string) string {
+	c.t.Helper()
+	r := c.unsearched(args...)
+	c.mu.Lock()
 	c.said.WriteString(r.err)
 	c.mu.Unlock()
 	if r.code != 0 {
@@ -129,7 +138,7 @@ func TestCanary(t *testing.T) {
 
 	export := c.path("export.jsonl")
 	c.must("", "audit", "export", "-o", export)
-	trail := c.secretly(c.env, "", "audit", "tail", "-n", "200") + c.secretly(c.env, "", "--format", "json", "audit",
+	trail := c.secretly("audit", "tail", "-n", "200") + c.secretly("--format", "json", "audit",
 		"search", "--limit", "0")
 	c.must("", "audit", "verify")
 	c.must("", "cluster", "status")
@@ -226,11 +235,11 @@ func (c *canary) values(own, value string, binary []byte) {
 	c.must("", "secret", "put", "ml/db/main", "password=@"+file)
 	c.must(value, "secret", "put", "ml/db/main", "password=-", "--cas", "2")
 	reason := c.fresh("reason")
-	if got := c.secretly(c.env, "", "secret", "get", "ml/db/main", "--field", "password", "--reason",
+	if got := c.secretly("secret", "get", "ml/db/main", "--field", "password", "--reason",
 		reason); got != value {
 		c.t.Errorf("revealed %q", got)
 	}
-	c.secretly(c.env, "", "--format", "json", "secret", "get", "ml/db/main", "--version", "2")
+	c.secretly("--format", "json", "secret", "get", "ml/db/main", "--version", "2")
 	c.must("", "secret", "versions", "ml/db/main")
 	c.must("", "secret", "list", "ml")
 	c.must("", "secret", "delete", "ml/db/main", "--version", "3")
@@ -269,7 +278,7 @@ func (c *canary) pipelines(own string) {
 	write(c.t, policy,
 		`permit (principal == Hizo::Workload::"ml/train", action == Hizo::Action::"inject", resource == Hizo::Secret::"ml/db/main");`, 0o600)
 	c.must("", "policy", "put", "train", "@"+policy)
-	id := c.needle("secret id", strings.TrimSpace(c.secretly(c.env, "", "workload", "secret-id", "ml/train")))
+	id := c.needle("secret id", strings.TrimSpace(c.secretly("workload", "secret-id", "ml/train")))
 	token, idFile := filepath.Join(own, "train.token"), filepath.Join(own, "secret-id")
 	write(c.t, idFile, id+"\n", 0o600)
 	train := append(slices.Clone(c.env), "HIZO_TOKEN_FILE="+token)
@@ -313,13 +322,13 @@ func (c *canary) mistakes(own, value string) {
 		`permit (principal == Hizo::Workload::"ml/train", action == "%s");`, "permit (principal, %s", `%s`,
 	} {
 		write(c.t, policy, fmt.Sprintf(text, value), 0o600)
-		c.unseen("", "policy", "put", "bad", "@"+policy)
+		c.unseen("policy", "put", "bad", "@"+policy)
 	}
 	typed("hizo_"+value, "cluster", "unseal")
-	c.unseen("", "secret", "put", "ml//"+value, "f=x")
-	c.unseen("", "secret", "get", "ml/db/main", "--field", value)
-	c.unseen("", "secret", "get", value+"/..")
-	c.unseen("", "login", "--user", value)
+	c.unseen("secret", "put", "ml//"+value, "f=x")
+	c.unseen("secret", "get", "ml/db/main", "--field", value)
+	c.unseen("secret", "get", value+"/..")
+	c.unseen("login", "--user", value)
 	// Repeat the mistakes with a client that does no validation. Only the caller sees the response.
 	for _, call := range []func() error{
 		func() error {
@@ -382,16 +391,9 @@ func (c *canary) mistakes(own, value string) {
 
 // unseen runs hizo with invalid input. Its output is not searched, because the error message may
 // echo that input.
-func (c *canary) unseen(stdin string, args ...string) {
+func (c *canary) unseen(args ...string) {
 	c.t.Helper()
-	c.mu.Lock()
-	before := c.said.Len()
-	c.mu.Unlock()
-	r := c.hizoWith(c.env, stdin, args...)
-	c.mu.Lock()
-	c.said.Truncate(before)
-	c.mu.Unlock()
-	if r.code != 1 && r.code != 2 {
+	if r := c.unsearched(args...); r.code != 1 && r.code != 2 {
 		c.t.Errorf("%v: exit code %d: %s", args, r.code, r.err)
 	}
 }
@@ -400,7 +402,7 @@ func (c *canary) unseen(stdin string, args ...string) {
 // kills a second node.
 func (c *canary) crashes(value string) {
 	leader, _ := c.leader()
-	if got := c.secretly(c.env, "", "secret", "get", "ml/db/main", "--field", "password"); got != value {
+	if got := c.secretly("secret", "get", "ml/db/main", "--field", "password"); got != value {
 		c.t.Errorf("revealed %q", got)
 	}
 	leader.end(syscall.SIGQUIT)
@@ -413,7 +415,7 @@ func (c *canary) crashes(value string) {
 	leader.end(syscall.SIGKILL)
 	leader.start()
 	c.awaitUnsealed(c.nodes...)
-	if got := c.secretly(c.env, "", "secret", "get", "ml/db/main", "--field", "password"); got != value {
+	if got := c.secretly("secret", "get", "ml/db/main", "--field", "password"); got != value {
 		c.t.Errorf("after the crashes revealed %q", got)
 	}
 }
@@ -430,7 +432,7 @@ func (c *canary) ceremony(value string) {
 	c.rejected(c.enter(c.nodes[0], c.share(1)), 2, "twice")
 	c.enter(c.nodes[0], second)
 	c.awaitUnsealed(c.nodes...)
-	if got := c.secretly(c.env, "", "secret", "get", "ml/db/main", "--field", "password"); got != value {
+	if got := c.secretly("secret", "get", "ml/db/main", "--field", "password"); got != value {
 		c.t.Errorf("after the ceremony revealed %q", got)
 	}
 }

@@ -20,8 +20,7 @@ import (
 func TestDamage_Slow(t *testing.T) {
 	t.Parallel()
 	l := newTestbed(t, 3, snapshotsSoon)
-	l.must("", "vault", "create", "ml")
-	l.must("the value", "secret", "put", "ml/kept", "f=-")
+	l.putKept()
 	l.fillUntilSnapshot()
 	l.must("the value", "secret", "put", "ml/marker-in-the-log", "f=-")
 	_, others := l.leader()

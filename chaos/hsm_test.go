@@ -16,8 +16,7 @@ func TestHSM_Slow(t *testing.T) {
 	t.Parallel()
 	needSoftHSM(t)
 	l := newTestbed(t, 3)
-	l.must("", "vault", "create", "ml")
-	l.must("the value", "secret", "put", "ml/kept", "f=-")
+	l.putKept()
 
 	l.sub("does not start", func(l *testbed) {
 		_, others := l.leader()
@@ -55,9 +54,7 @@ func TestHSM_Slow(t *testing.T) {
 				}
 			})
 		}
-		if got := l.must("", "secret", "get", "ml/kept", "--field", "f"); got != "the value" {
-			l.t.Errorf("without %s the value is %q", n.name, got)
-		}
+		l.checkKept()
 		n.start()
 		l.awaitUnsealed(n)
 	})

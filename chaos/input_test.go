@@ -19,8 +19,7 @@ import (
 func TestBadInput_Slow(t *testing.T) {
 	t.Parallel()
 	l := newTestbed(t, 3)
-	l.must("", "vault", "create", "ml")
-	l.must("the value", "secret", "put", "ml/kept", "f=-")
+	l.putKept()
 
 	l.sub("configuration", (*testbed).configurationTypo)
 	l.sub("paths", (*testbed).pathsNotCanonical)
@@ -28,9 +27,7 @@ func TestBadInput_Slow(t *testing.T) {
 	l.sub("cas", (*testbed).casConflict)
 	l.sub("follower", (*testbed).followerAsked)
 
-	if got := l.must("", "secret", "get", "ml/kept", "--field", "f"); got != "the value" {
-		t.Errorf("what was stored before is now %q", got)
-	}
+	l.checkKept()
 	l.must("", "audit", "verify")
 }
 
@@ -50,23 +47,17 @@ func (l *testbed) configurationTypo() {
 		"value": {
 			[2]string{"raft: {}", "raft: {profile: moon}"}, []string{"raft.profile", "moon", "lan or wan"},
 		},
-		"no yaml":         {[2]string{"node: n1", "node: [n1"}, []string{"configuration", "config.yaml"}},
-		"type":            {[2]string{"node: n1", "node: {a: b}"}, []string{"configuration", "config.yaml"}},
-		"no node":         {[2]string{"node: n1", ""}, []string{"node: missing"}},
-		"production":      {[2]string{"development: true", "development: false"}, nil},
-		"invalid address": {[2]string{"listen: 127.0.0.1", "listen: 127.0.0"}, nil},
+		"no yaml": {[2]string{"node: n1", "node: [n1"}, []string{"configuration", "config.yaml"}},
+		"type":    {[2]string{"node: n1", "node: {a: b}"}, []string{"configuration", "config.yaml"}},
+		"no node": {[2]string{"node: n1", ""}, []string{"node: missing"}},
 	} {
 		path := filepath.Join(l.t.TempDir(), "config.yaml")
 		bad := strings.Replace(string(good), c.change[0], c.change[1], 1)
 		if bad == string(good) {
 			l.t.Fatalf("%s: the configuration has no %q:\n%s", name, c.change[0], good)
 		}
-		if c.parts == nil {
-			continue
-		}
-		if err := os.WriteFile(path, []byte(bad), 0o600); err != nil {
-			l.t.Fatal(err)
-		}
+
+		write(l.t, path, bad, 0o600)
 		l.t.Run(name, func(t *testing.T) {
 			l.rejected(l.hizod("server", "--config", path), 1, c.parts...)
 		})

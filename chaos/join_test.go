@@ -32,9 +32,7 @@ seal: {type: software, software: {file: %s}}
 join: {token_file: %s}
 development: true
 `, name, n.path("data"), n.addr, freeport.Addr(), n.path("key"), n.path("join-token"))
-	if err := os.WriteFile(n.path("config.yaml"), []byte(config), 0o600); err != nil {
-		l.t.Fatal(err)
-	}
+	write(l.t, n.path("config.yaml"), config, 0o600)
 	return n
 }
 
@@ -50,9 +48,7 @@ func (n *node) identity() string {
 
 func (n *node) giveToken(text string) {
 	n.testbed.t.Helper()
-	if err := os.WriteFile(n.path("join-token"), []byte(text+"\n"), 0o600); err != nil {
-		n.testbed.t.Fatal(err)
-	}
+	write(n.testbed.t, n.path("join-token"), text+"\n", 0o600)
 }
 
 func (l *testbed) joinToken(name, fingerprint string, more ...string) string {
@@ -96,8 +92,7 @@ func (n *node) waitsForNewToken(parts ...string) {
 func TestJoinTokens_Slow(t *testing.T) {
 	t.Parallel()
 	l := newTestbed(t, 3)
-	l.must("", "vault", "create", "ml")
-	l.must("the value", "secret", "put", "ml/kept", "f=-")
+	l.putKept()
 	foreign := newTestbed(t, 1)
 
 	n4 := l.joiner("n4")
@@ -158,9 +153,7 @@ func TestJoinTokens_Slow(t *testing.T) {
 		"unknown token"); err != nil {
 		t.Error(err)
 	}
-	if got := l.must("", "secret", "get", "ml/kept", "--field", "f"); got != "the value" {
-		t.Errorf("the value is %q", got)
-	}
+	l.checkKept()
 	l.sub("used, with a new token", func(l *testbed) { // follows the advice in the error message
 		before := len(n4.log())
 		n4.start()

@@ -85,79 +85,21 @@ func TestKilledLeader_Slow(t *testing.T) {
 	l := newTestbed(t, 3)
 	l.must("", "vault", "create", "ml")
 
-	const writers, kills, perPath = 4, 3, 40 // perPath stays below the 100 versions that a secret keeps
-	type write struct {
-		path    string
-		version uint32
+	w := l.startWriters(4)
+	w.progress("writes come in")
+	for kill := range 3 {
+		leader, _ := l.leader()
+		leader.end(syscall.SIGKILL)
+		w.progress(fmt.Sprintf("writes go on after kill %d", kill+1))
+		leader.start()
+		l.awaitUnsealed(leader)
 	}
-	var mu sync.Mutex
-	acknowledged := make(map[string]write) // keyed by the written value
-	var attempts, count atomic.Int64
-	stop := make(chan struct{})
-	var wg sync.WaitGroup
-	for w := range writers {
-		wg.Go(func() {
-			for i := 0; ; i++ {
-				select {
-				case <-stop:
-					return
-				default:
-				}
-				path, value := fmt.Sprintf("w%d/%d", w, i/perPath), fmt.Sprintf("value %d of %d", i, w)
-				ctx, cancel := context.WithTimeout(client.WithRequestID(context.Background(), client.NewRequestID()),
-					waitTimeout)
-				version, err := l.putUntilKnown(ctx, path, value, &attempts)
-				cancel()
-				if err != nil {
-					t.Errorf("%s: %v", value, err)
-					return
-				}
-				mu.Lock()
-				acknowledged[value] = write{path, version}
-				mu.Unlock()
-				count.Add(1)
-			}
-		})
-	}
-	progress := func(what string) {
-		since := count.Load()
-		l.await(what, func() error {
-			if now := count.Load(); now < since+20 {
-				return fmt.Errorf("%d writes", now-since)
-			}
-			return nil
-		})
-	}
-	func() {
-		defer wg.Wait()
-		defer close(stop)
-		progress("writes come in")
-		for kill := range kills {
-			leader, _ := l.leader()
-			leader.end(syscall.SIGKILL)
-			progress(fmt.Sprintf("writes go on after kill %d", kill+1))
-			leader.start()
-			l.awaitUnsealed(leader)
-		}
-	}()
-	if t.Failed() {
+	if w.stop(); t.Failed() {
 		t.Log(l.logs())
 		return
 	}
-	t.Logf("%d writes acknowledged, %d of them only at a later attempt of the test's own", len(acknowledged),
-		attempts.Load()-count.Load())
-
-	heads := make(map[string]map[uint32]string)
-	for value, w := range acknowledged {
-		if heads[w.path] == nil {
-			heads[w.path] = make(map[uint32]string)
-		}
-		if other, taken := heads[w.path][w.version]; taken {
-			t.Errorf("%s version %d was acknowledged for %q and for %q", w.path, w.version, other, value)
-		}
-		heads[w.path][w.version] = value
-	}
-	for path, values := range heads {
+	t.Logf("%d writes acknowledged after %d attempts", w.count.Load(), w.attempts.Load())
+	for path, values := range w.written {
 		versions, err := l.Secrets().Versions(l.ctx(), &hizov1.VersionsRequest{Vault: "ml", Path: path})
 		if err != nil {
 			t.Fatalf("%s: %v", path, err)
@@ -183,6 +125,60 @@ func TestKilledLeader_Slow(t *testing.T) {
 		}
 	}
 	l.must("", "audit", "verify")
+}
+
+// writers are clients that write continuously, each to its own secrets. Every write must create the
+// next version of its secret.
+type writers struct {
+	l               *testbed
+	count, attempts atomic.Int64
+	stop            func() // waits for the last writes
+
+	mu      sync.Mutex
+	written map[string]map[uint32]string // acknowledged values, by path and version
+}
+
+func (l *testbed) startWriters(n int) *writers {
+	const perPath = 40 // stays below the 100 versions that a secret keeps
+	var wg sync.WaitGroup
+	var stopped atomic.Bool
+	t, w := l.t, &writers{l: l, written: map[string]map[uint32]string{}}
+	w.stop = func() { stopped.Store(true); wg.Wait() }
+	t.Cleanup(w.stop)
+	for writer := range n {
+		wg.Go(func() {
+			for i := 0; !stopped.Load(); i++ {
+				path, value := fmt.Sprintf("w%d/%d", writer, i/perPath), fmt.Sprintf("value %d of %d", i, writer)
+				ctx, cancel := context.WithTimeout(client.WithRequestID(t.Context(), client.NewRequestID()), waitTimeout)
+				version, err := l.putUntilKnown(ctx, path, value, &w.attempts)
+				cancel()
+				if err != nil || version != uint32(i%perPath+1) {
+					t.Errorf("%s is version %d: %v", value, version, err)
+					return
+				}
+				w.mu.Lock()
+				if version == 1 {
+					w.written[path] = map[uint32]string{}
+				}
+				w.written[path][version] = value
+				w.mu.Unlock()
+				w.count.Add(1)
+			}
+		})
+	}
+	return w
+}
+
+// progress waits for 20 more writes.
+func (w *writers) progress(what string) {
+	w.l.t.Helper()
+	since := w.count.Load()
+	w.l.await(what, func() error {
+		if now := w.count.Load(); now < since+20 {
+			return fmt.Errorf("%d writes", now-since)
+		}
+		return nil
+	})
 }
 
 // putUntilKnown puts a value, and retries with the same request ID until the outcome is known.

@@ -16,8 +16,7 @@ import (
 func TestRecover_Slow(t *testing.T) {
 	t.Parallel()
 	l := newTestbed(t, 3)
-	l.must("", "vault", "create", "ml")
-	l.must("the value", "secret", "put", "ml/kept", "f=-")
+	l.putKept()
 	left, lost := l.leader()
 	give := []string{"--by", "alice", "--reason", "fire in hall 2"}
 	for _, n := range lost {
@@ -45,9 +44,7 @@ func TestRecover_Slow(t *testing.T) {
 		t.Errorf("a report that is no file: exit code %d %s", r.code, r.err)
 	}
 	report := l.path("report")
-	if err := os.WriteFile(report, []byte(look.out), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	write(t, report, look.out, 0o600)
 	l.rejected(lost[0].hizod("recover", "--report", report, "--abandon", lost[1].name, "--by", "alice",
 		"--reason", "fire"), 1)
 	plan := left.hizod(append([]string{"recover"}, give...)...)
@@ -74,9 +71,7 @@ func TestRecover_Slow(t *testing.T) {
 	}
 	l.awaitUnsealed(left)
 	l.awaitStatus("cluster.no-fault-tolerance")
-	if got := l.must("", "secret", "get", "ml/kept", "--field", "f"); got != "the value" {
-		t.Errorf("the value is %q", got)
-	}
+	l.checkKept()
 	l.must("another", "secret", "put", "ml/kept", "f=-")
 	record := l.must("", "audit", "search", "--action", "recover")
 	for _, part := range []string{
@@ -94,7 +89,7 @@ func TestRecover_Slow(t *testing.T) {
 	l.await("a verification meets the recovery", func() error {
 		r := l.hizo("", "audit", "verify")
 		if hash := regexp.MustCompile(
-			`append ([0-9a-f]{64}) to the line of the trust file`).FindStringSubmatch(r.err); hash != nil {
+			`append ([0-9a-f ]{64,}) to the line of the trust file`).FindStringSubmatch(r.err); hash != nil {
 			trusted = hash[1]
 			t.Log(r.err)
 			return nil

@@ -20,8 +20,7 @@ import (
 func TestRestore_Slow(t *testing.T) {
 	t.Parallel()
 	l := newTestbed(t, 3)
-	l.must("", "vault", "create", "ml")
-	l.must("the value", "secret", "put", "ml/kept", "f=-")
+	l.putKept()
 	l.must("", "rotation", "set", "ml/key", "--target", "generated", "--field", "key", "--every", "24h")
 	l.must("", "backup", "create")
 	l.awaitStatus()
@@ -89,9 +88,7 @@ func TestRestore_Slow(t *testing.T) {
 	l.awaitStatus("cluster.no-fault-tolerance", "rotation.paused:ml/key")
 	l.must("", "rotation", "resume", "ml/key")
 	l.awaitStatus("cluster.no-fault-tolerance")
-	if got := l.must("", "secret", "get", "ml/kept", "--field", "f"); got != "the value" {
-		t.Errorf("the value is %q", got)
-	}
+	l.checkKept()
 	if r := l.hizo("", "secret", "get", "ml/late", "--field", "f"); r.code == 0 {
 		t.Errorf("what was put after the backup: %q", r.out)
 	}

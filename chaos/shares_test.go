@@ -54,8 +54,7 @@ func (l *testbed) enter(at *node, text string) result {
 func TestWrongShares_Slow(t *testing.T) {
 	t.Parallel()
 	l := newTestbed(t, 3)
-	l.must("", "vault", "create", "ml")
-	l.must("the value", "secret", "put", "ml/kept", "f=-")
+	l.putKept()
 	foreign := newTestbed(t, 1)
 	alien := foreign.share(1)
 	foreign.nodes[0].end(syscall.SIGKILL)
@@ -113,14 +112,10 @@ func TestWrongShares_Slow(t *testing.T) {
 		t.Fatalf("the second right share: exit code %d\n%s%s", r.code, r.out, r.err)
 	}
 	l.awaitUnsealed(l.nodes...)
-	if got := l.must("", "secret", "get", "ml/kept", "--field", "f"); got != "the value" {
-		t.Errorf("after the ceremony the value is %q", got)
-	}
+	l.checkKept()
 	// If a file has a valid and an invalid share, the error names the invalid share.
 	file := filepath.Join(t.TempDir(), "share")
-	if err := os.WriteFile(file, []byte(alien+"\n"), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	write(t, file, alien+"\n", 0o600)
 	l.rejected(l.hizo("", "cluster", "unseal", "--share-file", file), 2, "another cluster")
 	l.await("the rejected shares are audited", func() error {
 		return within(l.must("", "audit", "search", "--action", "cluster.unseal", "--decision", "failed"),

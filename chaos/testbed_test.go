@@ -179,6 +179,21 @@ func (l *testbed) must(stdin string, args ...string) string {
 	return r.out
 }
 
+// putKept creates the vault ml, and a secret that must survive the test.
+func (l *testbed) putKept() {
+	l.t.Helper()
+	l.must("", "vault", "create", "ml")
+	l.must("the value", "secret", "put", "ml/kept", "f=-")
+}
+
+// checkKept checks that the secret of putKept still has its value.
+func (l *testbed) checkKept() {
+	l.t.Helper()
+	if got := l.must("", "secret", "get", "ml/kept", "--field", "f"); got != "the value" {
+		l.t.Errorf("ml/kept is %q", got)
+	}
+}
+
 // errors returns the errors that the nodes logged. It skips those of the Raft library, which logs
 // an error whenever a peer is down.
 func (l *testbed) errors() string {

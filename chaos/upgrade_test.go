@@ -1,20 +1,15 @@
 package chaos
 
 import (
-	"context"
 	"errors"
 	"flag"
-	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
-	"sync"
-	"sync/atomic"
 	"syscall"
 	"testing"
 
-	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/chaos/overlay"
 )
 
@@ -88,41 +83,7 @@ func TestRollingUpgrade(t *testing.T) {
 	p384.program = next
 	p384.giveToken(l.joinToken(p384.name, p384.identity()))
 
-	var count, attempts atomic.Int64
-	stop := make(chan struct{})
-	var wg sync.WaitGroup
-	for w := range 2 {
-		wg.Go(func() {
-			for i := 0; ; i++ {
-				select {
-				case <-stop:
-					return
-				default:
-				}
-				ctx, cancel := context.WithTimeout(client.WithRequestID(context.Background(), client.NewRequestID()),
-					waitTimeout)
-				version, err := l.putUntilKnown(ctx, fmt.Sprintf("w%d/%d", w, i/40), fmt.Sprint(i), &attempts)
-				cancel()
-				if err != nil || version != uint32(i%40+1) {
-					t.Errorf("write %d of %d is version %d: %v", i, w, version, err)
-					return
-				}
-				count.Add(1)
-			}
-		})
-	}
-	finish := sync.OnceFunc(func() { close(stop); wg.Wait() })
-	defer finish()
-	progress := func(what string) {
-		t.Helper()
-		since := count.Load()
-		l.await(what, func() error {
-			if now := count.Load(); now < since+20 {
-				return fmt.Errorf("%d writes", now-since)
-			}
-			return nil
-		})
-	}
+	w := l.startWriters(2)
 	records := func(action string) int {
 		r := l.hizo("", "audit", "search", "--action", action)
 		if r.code != 0 && !strings.Contains(r.err, "no record has the action") { // this error only means that there are no such records
@@ -132,7 +93,7 @@ func TestRollingUpgrade(t *testing.T) {
 	}
 	levels := func() string { return l.must("", "cluster", "members") }
 
-	progress("writes come in")
+	w.progress("writes come in")
 	// Upgrade the leader first, to test a leader that runs the new build while its followers run
 	// the old build.
 	leader, others := l.leader()
@@ -154,7 +115,7 @@ func TestRollingUpgrade(t *testing.T) {
 					"this needs feature level 2, and the cluster is at 1: upgrade hizod on "+n.name)
 			})
 			p384.end(syscall.SIGTERM)
-			progress("writes go on with mixed builds")
+			w.progress("writes go on with mixed builds")
 			if got := records("level.raise"); got != 0 {
 				t.Errorf("the level rose while %s was of the old build", n.name)
 			}
@@ -169,7 +130,7 @@ func TestRollingUpgrade(t *testing.T) {
 		n.program = next
 		n.start()
 		l.awaitUnsealed(n)
-		progress("writes go on after the upgrade of " + n.name)
+		w.progress("writes go on after the upgrade of " + n.name)
 	}
 	l.await("the new level's command", func() error {
 		if records("level.test") == 0 {
@@ -185,7 +146,7 @@ func TestRollingUpgrade(t *testing.T) {
 			t.Errorf("%s met what it does not know:\n%s", n.name, tail(n.log(), 12))
 		}
 	}
-	finish()
+	w.stop()
 
 	last := others[1]
 	last.end(syscall.SIGTERM)
@@ -196,7 +157,7 @@ func TestRollingUpgrade(t *testing.T) {
 	last.start()
 	l.awaitUnsealed(last)
 	l.must("", "audit", "verify")
-	t.Logf("%d writes while three nodes were upgraded", count.Load())
+	t.Logf("%d writes while three nodes were upgraded", w.count.Load())
 	l.signsWithNewAlgorithm(p384, nextClient)
 	_ = os.Remove(next)
 }

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"iter"
+	"slices"
 
 	"golang.org/x/mod/sumdb/tlog"
 
@@ -179,7 +180,16 @@ func TrustAt(store *fsm.Store, from uint64) (audit.Trust, error) {
 		}
 	}
 	recovered, _ := store.Recovery()
-	records = append(append(records, recovered.Records...), store.SignerGaps(first)...)
+	unsigned := slices.Concat(recovered.Records, store.SignerGaps(first))
+	records = append(records, unsigned...)
+	// A verifier accepts such a record only together with the changes since the previous checkpoint.
+	for _, change := range store.SignerChanges(1) {
+		cp, signed := store.CheckpointFrom(change + 1)
+		precedes := func(seq uint64) bool { return change < seq && (!signed || cp.Size > seq) }
+		if slices.ContainsFunc(unsigned, precedes) && !slices.Contains(records, change) {
+			records = append(records, change)
+		}
+	}
 	for _, seq := range records {
 		if leaf, err = store.AuditLeaf(seq); err != nil {
 			return audit.Trust{}, fmt.Errorf("record %d, which a verification has to trust: %w", seq, err)

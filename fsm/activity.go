@@ -109,11 +109,8 @@ func (t *tx) writeActivity() {
 		if vault != "" && t.lookup(ObjVault(vault)) == nil {
 			continue
 		}
-		name, have := objActivity(vault), &Activity{}
-		if stored := find[Activity](t, name); stored != nil {
-			have = stored
-		}
-		a := have.at(t.time)
+		name := objActivity(vault)
+		a := new(valueOf[Activity](t, name)).at(t.time)
 		a.Counts[0].Add(*counts)
 		a.HasRun = a.HasRun || counts.Accesses > counts.Reveals
 		t.put(name, &a)

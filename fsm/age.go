@@ -10,7 +10,8 @@ import (
 )
 
 // Field names are encrypted with the values, so this file identifies a field by its position among
-// the sorted names of its version. Nothing here affects access: dates only cause warnings.
+// the sorted names of its version. Dates grant no access. They cause warnings, and show which
+// values a version has copied (see inheritExposure).
 
 const (
 	// DueSoon is how long before its expiry date a field is reported.

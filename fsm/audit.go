@@ -179,13 +179,13 @@ func objClockBefore(index uint64) string { return ObjClock + "/" + string(be64(i
 // correction has set cluster time back. The errors are those of AuditBefore.
 func (s *Store) AuditSpans(since, until int64) ([]AuditSpan, error) {
 	var spans []AuditSpan
-	first := s.AuditFirst()
 	// Read the log's size before reading the last clock correction (clockMark). In the opposite
 	// order, a new correction could happen between the two reads. The size would then include
 	// records from after a correction that this function does not know about.
 	end := s.AuditSize()
 	mark, _ := read[clockMark](s, ObjClock)
-	for ; end > first; mark, _ = read[clockMark](s, objClockBefore(mark.Changed)) {
+	// Read AuditFirst in each round. Pruning can raise it, and `end` never falls below it.
+	for ; end > s.AuditFirst(); mark, _ = read[clockMark](s, objClockBefore(mark.Changed)) {
 		begin, err := s.AuditBefore(mark.Changed)
 		begin = min(begin, end)
 		span := AuditSpan{begin, end}
@@ -329,19 +329,12 @@ func readLog(s *Store, read func(*auditlog.Reader) error) error {
 // openAuditLog returns a reader of the audit log in the given database or snapshot. It bypasses the
 // object cache, because a snapshot may be older than the cached state.
 func openAuditLog(source pebble.Reader) (*auditlog.Reader, error) {
-	data, closer, err := source.Get([]byte(objAuditMarks))
-	if errors.Is(err, pebble.ErrNotFound) {
-		return auditlog.NewReader(source, auditlog.Marks{}, &keptRecords), nil
+	o, _, err := loadObject(source, objAuditMarks)
+	var marks auditlog.Marks
+	if o != nil {
+		marks = *o.(*auditlog.Marks)
 	}
-	if err != nil {
-		return nil, fmt.Errorf("read the marks of the audit log: %w", err)
-	}
-	defer closer.Close()
-	o, err := decodeObject(objAuditMarks, data)
-	if err != nil {
-		return nil, fmt.Errorf("read the marks of the audit log: %w", err)
-	}
-	return auditlog.NewReader(source, *o.(*auditlog.Marks), &keptRecords), nil
+	return auditlog.NewReader(source, marks, &keptRecords), err
 }
 
 // checkAuditLog checks the stored audit log, and that each checkpoint matches it.

@@ -12,6 +12,7 @@ import (
 	"strings"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"golang.org/x/mod/sumdb/tlog"
@@ -432,4 +433,25 @@ func TestBlocksAfterARestore(t *testing.T) {
 	w.s, other.s = other.s, w.s
 	w.fill(8)
 	w.compare()
+}
+
+// AuditSpans used to loop forever if records were pruned while it ran.
+func TestAuditSpansDuringPruning(t *testing.T) {
+	w := newLogFixture(t)
+	w.fill(10)
+	size, done := w.sign(), make(chan struct{})
+	go func() {
+		defer close(done)
+		for w.s.AuditFirst() < size {
+			must(w.s.AuditSpans(0, 0))
+		}
+	}()
+	for below := range size {
+		w.prune(fsm.CodeOK, below+1)
+	}
+	select {
+	case <-done:
+	case <-time.After(time.Minute):
+		t.Fatal("AuditSpans does not return")
+	}
 }

@@ -22,12 +22,7 @@ func (s *Store) AuditFirst() uint64 {
 	return marks.First
 }
 
-func marksOf(f finder) auditlog.Marks {
-	if m := find[auditlog.Marks](f, objAuditMarks); m != nil {
-		return *m
-	}
-	return auditlog.Marks{}
-}
+func marksOf(f finder) auditlog.Marks { return valueOf[auditlog.Marks](f, objAuditMarks) }
 
 // committedLog returns a reader of the audit log as it was before the current Raft entry.
 func committedLog(t *tx) *auditlog.Reader {

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"slices"
 	"strconv"
 	"strings"
 
@@ -132,9 +131,9 @@ type BootstrapParams struct {
 // members and proposed changes to audit sinks. These objects are unsafe to restore, because they
 // may have been used, revoked or removed after the backup was taken.
 var droppedAtRestore = []string{
-	"token/", "secretid/", "enrolment/", "jointoken/", prefixCertificate, "member/", prefixDeal, prefixSinkChange,
-	ObjAccess, prefixOrigin + "secretid/", prefixOrigin + "jointoken/", prefixOrigin + prefixCertificate,
-	prefixAuthors + "member/",
+	"token/", "secretid/", "enrolment/", "link/", "jointoken/", prefixCertificate, "member/", prefixDeal,
+	prefixSinkChange, ObjAccess, prefixOrigin + "secretid/", prefixOrigin + "jointoken/",
+	prefixOrigin + prefixCertificate, prefixAuthors + "member/",
 }
 
 // BootstrapRestored turns a restored state into that of a single-node cluster, and adds an audit
@@ -195,13 +194,7 @@ func (t *tx) resetForRestore(a *BootstrapParams) {
 		}
 		t.accept()
 	}
-	for name := range t.names(prefixExpiry, "") {
-		expires := func(prefix string) bool { return strings.HasPrefix(name[len(prefixExpiry)+8:], prefix) }
-		if slices.ContainsFunc(droppedAtRestore, expires) {
-			t.del(name)
-		}
-	}
-	t.accept()
+
 	c := a.Cluster
 	c.Deal, c.PendingDeal, c.RetiredBelow, c.Sealed, c.Changed = 0, 0, 0, false, t.index
 	t.put(ObjCluster, &c)

@@ -102,6 +102,7 @@ func TestRestoreEndsWhatWasGivenOut(t *testing.T) {
 			Hash: fsmtest.HashOf("join"), Node: "n2", Fingerprint: fsmtest.Fingerprint("n2"),
 			Expires: w.Now() + 3_600_000,
 		}}))
+	w.ok(w.do(&fsm.Link{Hash: fsmtest.HashOf("link"), User: "alice", Uses: fsm.LinkPasskey, Expires: w.Now() + hour}))
 	cursor := w.s.EventsEnd()
 
 	s := restored(t, w.s)
@@ -125,6 +126,9 @@ func TestRestoreEndsWhatWasGivenOut(t *testing.T) {
 	}
 	if _, ok := s.JoinToken(fsmtest.HashOf("join")); ok {
 		t.Error("a join token lives")
+	}
+	if _, ok := s.Link(fsmtest.HashOf("link")); ok {
+		t.Error("a one-time link lives")
 	}
 	if r, ok := s.Rotation("ml", "db"); !ok || !r.Paused {
 		t.Errorf("the rotation goes on by itself: %+v", r)

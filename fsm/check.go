@@ -2,10 +2,8 @@ package fsm
 
 import (
 	"bytes"
-	"encoding/binary"
 	"errors"
 	"fmt"
-	"strings"
 
 	"github.com/cockroachdb/pebble/v2"
 
@@ -52,9 +50,7 @@ func (s *Store) Verify() error {
 		return errClosed
 	}
 	defer d.Release()
-	v := verifier{
-		s: s, objects: map[string]object{}, expiry: map[string]int64{}, audit: auditlog.NewChecker(), now: s.Time(),
-	}
+	v := verifier{s: s, objects: map[string]object{}, audit: auditlog.NewChecker(), now: s.Time()}
 	if clock, ok := read[clockMark](s, ObjClock); ok {
 		v.now = max(v.now, clock.Latest)
 	}
@@ -73,7 +69,7 @@ func (s *Store) Verify() error {
 	v.checkShares()
 	v.checkUsage()
 	v.checkRequests()
-	v.checkExpiryIndex()
+	v.checkIndexes()
 	v.checkLeases()
 	v.checkEvents()
 	v.checkConsumers()
@@ -88,7 +84,6 @@ type verifier struct {
 	s        *Store
 	now      int64
 	objects  map[string]object
-	expiry   map[string]int64
 	audit    *auditlog.Checker
 	problems []error
 }
@@ -103,13 +98,6 @@ func (v *verifier) lookup(name string) object { return v.objects[name] }
 func (v *verifier) load(key, value []byte) error {
 	name := string(key)
 	if v.audit.AddKey(key, value) {
-		return nil
-	}
-	if rest, ok := strings.CutPrefix(name, prefixExpiry); ok {
-		if _, twice := v.expiry[rest[8:]]; twice {
-			v.reportf("the expiry index holds %q twice", rest[8:])
-		}
-		v.expiry[rest[8:]] = int64(binary.BigEndian.Uint64([]byte(rest)))
 		return nil
 	}
 	if name == keyTime || name == keySize || name == keyHistory {

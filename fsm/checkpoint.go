@@ -209,9 +209,7 @@ func (b *Checkpoint) apply(t *tx) outcome {
 		return reject(CodeInvalid)
 	}
 	root, err := tlog.TreeHash(int64(b.Size), committedLog(t))
-	if err != nil {
-		t.must(err)
-	}
+	t.must(err)
 	if tlog.Hash(b.Root) != root {
 		return reject(CodeInvalid)
 	}

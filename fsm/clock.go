@@ -118,12 +118,7 @@ type clockMark struct {
 }
 
 // lastCorrection returns the last correction of cluster time, or the zero value if there was none.
-func (t *tx) lastCorrection() clockMark {
-	if m := find[clockMark](t, ObjClock); m != nil {
-		return *m
-	}
-	return clockMark{}
-}
+func (t *tx) lastCorrection() clockMark { return valueOf[clockMark](t, ObjClock) }
 
 // oldestRequestTime returns the creation time of the oldest request whose retries can still be
 // detected. Detecting a retry needs the stored result of the original request. Results are normally
@@ -250,29 +245,24 @@ func (b *ClockCorrect) apply(t *tx) outcome {
 // cluster time is set back. Expired credentials are otherwise kept for a while, so that error
 // messages can be more specific.
 func (t *tx) dropExpiredCredentials() {
-	var ended []string
-	for k := range t.s.keys(prefixExpiry, prefixExpiry) {
-		var expires int64
-		switch o := t.lookup(string(k[len(prefixExpiry)+8:])).(type) {
+	for k := range t.s.keys(prefixExpiry, "") {
+		name, expires := string(k[len(prefixExpiry)+8:]), int64(math.MaxInt64)
+		switch o := t.lookup(name).(type) {
 		case *storedToken:
 			expires = o.Token.Expires
 		case *SecretID:
 			expires = o.Expires
 		case *Enrollment:
 			expires = o.Expires
+		case *Link:
+			expires = o.Expires
 		case *JoinToken:
 			expires = o.Expires
-		default:
-			continue
 		}
 		if expires <= t.time {
-			ended = append(ended, string(k))
+			t.dropExpired(name)
+			t.accept()
 		}
-	}
-	for _, key := range ended {
-		t.del(key)
-		t.dropExpired(key[len(prefixExpiry)+8:])
-		t.accept()
 	}
 }
 
@@ -306,8 +296,6 @@ func (t *tx) requeueLeases(now int64) {
 		}
 		l := *have
 		l.NextTry, l.Changed = now+max(0, l.NextTry-t.time), t.index
-		t.del(key)
-		t.put(objLeaseQueue(l.Queue(), l.NextTry, l.ID), &marker{})
 		t.put(ObjLease(l.ID), &l)
 		t.accept()
 	}
@@ -373,12 +361,7 @@ type issuerMark struct {
 
 func objIssuerMark(name string) string { return "issuermark/" + name }
 
-func (t *tx) issuerMark(name string) issuerMark {
-	if m := find[issuerMark](t, objIssuerMark(name)); m != nil {
-		return *m
-	}
-	return issuerMark{}
-}
+func (t *tx) issuerMark(name string) issuerMark { return valueOf[issuerMark](t, objIssuerMark(name)) }
 
 func (t *tx) markIssuers() {
 	for _, i := range all[Issuer](t, ObjIssuer("")) {

@@ -105,3 +105,12 @@ func TestCorrectionRevivesNoConsumer(t *testing.T) {
 		t.Errorf("a rotation waits again for %+v", lagging)
 	}
 }
+
+func TestCorrectionRevivesNoLink(t *testing.T) {
+	w := clockFixture(t)
+	start, hash := w.s.Time(), fsmtest.HashOf("link")
+	w.ok(w.do(&fsm.Link{Hash: hash, User: "alice", Uses: fsm.LinkPasskey, Expires: start + hour}))
+	w.moveTime(start + 2*hour)
+	w.moveTime(start)
+	w.want(fsm.CodeNotFound, w.do(&fsm.PasskeysSet{Passkeys: fsm.Passkeys{User: "alice"}, Link: hash}))
+}

@@ -105,10 +105,13 @@ type consumerCall struct {
 	Expires int64
 }
 
+func (o *consumerCall) deleteAt() int64 { return o.Expires }
+
 // consumerCount is a stored count of registered consumers.
 type consumerCount struct{ Count uint32 }
 
 func (o *consumer) changed() uint64 { return o.Changed }
+func (o *consumer) deleteAt() int64 { return o.expires() + millis(ConsumerRetention) }
 func (o *consumer) expires() int64  { return o.Seen + o.TTL }
 func (o *consumer) name() string    { return ObjConsumer(o.Principal, o.ID) }
 
@@ -143,15 +146,18 @@ func objConsumerCount(principal string) string { return keyConsumers + "/" + pri
 
 func usingPrefix(vault, path string) string { return prefixUsing + vault + "/" + path + "\x00" }
 
-func objUsing(u *Use, c *consumer) string {
-	return usingPrefix(u.Vault, u.Path) + c.name()[len(prefixConsumer):]
+func (o *consumer) indexKeys() []string {
+	keys := make([]string, 0, len(o.Uses)+1)
+	for i, u := range o.Uses {
+		if !o.Denied[i] {
+			keys = append(keys, usingPrefix(u.Vault, u.Path)+o.Principal+"/"+o.ID)
+		}
+	}
+	return keys
 }
 
 func compareUses(a, b Use) int {
-	if c := strings.Compare(a.Vault, b.Vault); c != 0 {
-		return c
-	}
-	return strings.Compare(a.Path, b.Path)
+	return cmp.Or(strings.Compare(a.Vault, b.Vault), strings.Compare(a.Path, b.Path))
 }
 
 // findUse returns the consumer's Use of a secret, or nil if it does not use the secret.
@@ -287,17 +293,13 @@ func (t *tx) orderCall(id string, sent int64) bool {
 		return true
 	}
 	name, expires := "consumercall/"+t.cmd.Principal+"/"+id, t.time+millis(consumerCallRetention)
-	if last := find[consumerCall](t, name); last != nil {
-		// Reject this call if it was sent before the last recorded call. Skip that check if the
-		// record expires later than a new record would, because cluster time was then set back
-		// after the record was written.
-		if sent < last.Sent && last.Expires <= expires {
-			return false
-		}
-		t.clearExpiry(last.Expires, name)
+	// Reject this call if it was sent before the last recorded call. Skip that check if the record
+	// expires later than a new record would, because cluster time was then set back after the record
+	// was written.
+	if last := find[consumerCall](t, name); last != nil && sent < last.Sent && last.Expires <= expires {
+		return false
 	}
 	t.put(name, &consumerCall{Sent: sent, Expires: expires})
-	t.setExpiry(expires, name)
 	return true
 }
 
@@ -325,14 +327,10 @@ func (b *ConsumerPut) apply(t *tx) outcome {
 		if b.DenyOthers && !t.denyOthers(have, &next) {
 			return reject(CodeLimit)
 		}
-		t.dropUses(have)
 	} else if !t.countConsumer(&next) {
 		return reject(CodeLimit)
 	}
-	for i := range uses {
-		t.put(objUsing(&uses[i], &next), &marker{})
-	}
-	t.putConsumer(&next)
+	t.put(next.name(), &next)
 	return usesRecorded(b.Uses)
 }
 
@@ -401,28 +399,9 @@ func (t *tx) dropStaleConsumers(prefix, from string, limit int) {
 	}
 }
 
-func (t *tx) consumerCount(name string) uint32 {
-	if c := find[consumerCount](t, name); c != nil {
-		return c.Count
-	}
-	return 0
-}
-
-func (t *tx) putConsumer(c *consumer) {
-	t.put(c.name(), c)
-	t.setExpiry(c.expires()+millis(ConsumerRetention), c.name())
-}
-
-// dropUses deletes a consumer's index and expiry entries, but not the consumer itself.
-func (t *tx) dropUses(c *consumer) {
-	for i := range c.Uses {
-		t.del(objUsing(&c.Uses[i], c))
-	}
-	t.clearExpiry(c.expires()+millis(ConsumerRetention), c.name())
-}
+func (t *tx) consumerCount(name string) uint32 { return valueOf[consumerCount](t, name).Count }
 
 func (t *tx) dropConsumer(c *consumer) {
-	t.dropUses(c)
 	t.del(c.name())
 	for _, name := range []string{keyConsumers, objConsumerCount(c.Principal)} {
 		if n := t.consumerCount(name); n > 1 {
@@ -454,20 +433,14 @@ func (b *ConsumerAck) apply(t *tx) outcome {
 		}
 		next.Uses[i] = preserveSince(have.Uses, u)
 	}
-	t.recordHeartbeat(have, &next)
+	t.recordHeartbeat(next)
 	return usesRecorded(b.Uses)
 }
 
-// recordHeartbeat stores the updated consumer with the current time as its last heartbeat, and
-// reschedules its expiry.
-func (t *tx) recordHeartbeat(have, next *consumer) {
-	next.Seen, next.Changed = t.time, t.index
-	if next.Seen != have.Seen {
-		t.clearExpiry(have.expires()+millis(ConsumerRetention), have.name())
-		t.putConsumer(next)
-		return
-	}
-	t.put(next.name(), next)
+// recordHeartbeat stores a consumer with the current time as its last heartbeat.
+func (t *tx) recordHeartbeat(c consumer) {
+	c.Seen, c.Changed = t.time, t.index
+	t.put(c.name(), &c)
 }
 
 func (b *ConsumerLeave) apply(t *tx) outcome {
@@ -488,8 +461,7 @@ func (b *ConsumerHeartbeats) apply(t *tx) outcome {
 	}
 	for i := range b.Consumers {
 		if have := find[consumer](t, ObjConsumer(b.Consumers[i].Principal, b.Consumers[i].ID)); have != nil {
-			next := *have
-			t.recordHeartbeat(have, &next)
+			t.recordHeartbeat(*have)
 		}
 	}
 	return done()
@@ -516,36 +488,17 @@ func (t *tx) laggingConsumers(vault, path string, version uint32) []*consumer {
 	})
 }
 
-// checkConsumers checks that the stored consumer counts, and the index from secrets to consumers,
-// match the stored consumers.
+// checkConsumers checks that the stored consumer counts match the stored consumers.
 func (v *verifier) checkConsumers() {
 	counts := map[string]uint32{}
-	uses := 0
 	for name, o := range v.objects {
-		switch o := o.(type) {
-		case *consumer:
+		if c, ok := o.(*consumer); ok {
 			counts[keyConsumers]++
-			counts[objConsumerCount(o.Principal)]++
-			if name != o.name() || len(o.Uses) == 0 || !slices.IsSortedFunc(o.Uses, compareUses) {
+			counts[objConsumerCount(c.Principal)]++
+			if name != c.name() || len(c.Uses) == 0 || !slices.IsSortedFunc(c.Uses, compareUses) {
 				v.reportf("consumer %q is out of place", name)
 			}
-			for i := range o.Uses {
-				if o.Denied[i] {
-					continue
-				}
-				uses++
-				if v.objects[objUsing(&o.Uses[i], o)] == nil {
-					v.reportf("nothing leads to consumer %q of %s/%s", name, o.Uses[i].Vault, o.Uses[i].Path)
-				}
-			}
-		case *marker:
-			if strings.HasPrefix(name, prefixUsing) {
-				uses--
-			}
 		}
-	}
-	if uses != 0 {
-		v.reportf("%d uses without a consumer", -uses)
 	}
 	for name, o := range v.objects {
 		if c, ok := o.(*consumerCount); ok {

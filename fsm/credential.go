@@ -35,6 +35,7 @@ func (s SecretID) Spent() bool { return s.Used || s.Uses != 0 && s.Logins >= s.U
 func (s SecretID) KeptUntil() int64 { return s.Expires + millis(OneTimeRetention) }
 
 func (o *SecretID) changed() uint64 { return o.Changed }
+func (o *SecretID) deleteAt() int64 { return o.KeptUntil() }
 
 // RetryUntil returns the cluster time until which the client can retry the login that used this
 // secret ID. A retry returns a new token.
@@ -55,6 +56,7 @@ type Enrollment struct {
 }
 
 func (o *Enrollment) changed() uint64 { return o.Changed }
+func (o *Enrollment) deleteAt() int64 { return o.Expires + millis(OneTimeRetention) }
 
 // Certificate describes an issued client certificate. Anyone who holds the certificate's private
 // key can log in as Principal until Expires. The type is also the command that stores a
@@ -73,6 +75,7 @@ type Certificate struct {
 }
 
 func (o *Certificate) changed() uint64 { return o.Changed }
+func (o *Certificate) deleteAt() int64 { return o.Expires }
 
 // SecretIDPut is the command that stores a new SecretID.
 type SecretIDPut struct{ SecretID SecretID }
@@ -173,12 +176,7 @@ func (s *Store) Origin(object string) Origin {
 	return originOf(s, object)
 }
 
-func originOf(f finder, object string) Origin {
-	if o := find[Origin](f, objOrigin(object)); o != nil {
-		return *o
-	}
-	return Origin{}
-}
+func originOf(f finder, object string) Origin { return valueOf[Origin](f, objOrigin(object)) }
 
 // SecretIDs lists all secret IDs that have not been revoked, including used ones.
 func (s *Store) SecretIDs() []SecretID { return listAlive[SecretID](s, ObjSecretID(nil)) }
@@ -222,7 +220,6 @@ func (b *SecretIDPut) apply(t *tx) outcome {
 	id.Revocations = revocationsOf(t, ObjWorkload(id.Workload)).Credentials
 	t.put(name, &id)
 	t.recordCreation(name, t.index)
-	t.setExpiry(id.Expires+millis(OneTimeRetention), name)
 	return done()
 }
 
@@ -243,7 +240,6 @@ func (t *tx) putEnrollment(e Enrollment) Code {
 	}
 	e.Changed = t.index
 	t.put(name, &e)
-	t.setExpiry(e.Expires+millis(OneTimeRetention), name)
 	return CodeOK
 }
 
@@ -309,41 +305,28 @@ func (b *Certificate) apply(t *tx) outcome {
 			return reject(CodeExists)
 		}
 		epoch = originOf(t, name).Epoch
-		t.clearExpiry(have.Expires, name)
 	}
 	c := *b
 	c.Revocations, c.Changed = revocationsOf(t, b.Principal).Credentials, t.index
 	t.put(name, &c)
 	t.recordCreation(name, epoch)
-	t.setExpiry(c.Expires, name)
 	return done()
 }
 
 func (b *CredentialRevoke) apply(t *tx) outcome {
 	var name string
-	var expires int64
 	switch {
 	case len(b.SecretID) > 0:
 		name = ObjSecretID(b.SecretID)
-		if have := find[SecretID](t, name); have != nil {
-			expires = have.Expires + millis(OneTimeRetention)
-			t.dropToken(have.UsedToken)
-		}
+		t.dropToken(valueOf[SecretID](t, name).UsedToken)
 	case len(b.Certificate) > 0:
 		name = ObjCertificate(b.Certificate)
-		if have := find[Certificate](t, name); have != nil {
-			expires = have.Expires
-		}
-	case len(b.JoinToken) > 0:
+	default:
 		name = ObjJoinToken(b.JoinToken)
-		if have := find[JoinToken](t, name); have != nil {
-			expires = have.Expires + millis(OneTimeRetention)
-		}
 	}
-	if expires == 0 {
+	if t.lookup(name) == nil {
 		return reject(CodeNotFound)
 	}
-	t.clearExpiry(expires, name)
 	t.deleteWithOrigin(name)
 	return done()
 }

@@ -99,10 +99,7 @@ func (s *Store) eventsEnd() Cursor { return Cursor{s.history, s.position.Index, 
 func (s *Store) Events(from Cursor, limit int) (events []Event, next Cursor, ok bool) {
 	s.mu.RLock()
 	end := s.eventsEnd()
-	mark := eventMark{}
-	if have := find[eventMark](s, keyEvents); have != nil {
-		mark = *have
-	}
+	mark := valueOf[eventMark](s, keyEvents)
 	if s.closed || from.History != end.History ||
 		from.Before(Cursor{Index: mark.FloorIndex, Ordinal: mark.FloorOrdinal}) {
 		s.mu.RUnlock()
@@ -158,10 +155,7 @@ func (t *tx) writeEvents() {
 	if len(t.events) == 0 {
 		return
 	}
-	mark := eventMark{}
-	if have := find[eventMark](t, keyEvents); have != nil {
-		mark = *have
-	}
+	mark := valueOf[eventMark](t, keyEvents)
 	for i := range t.events {
 		e := &t.events[i]
 		e.Index, e.Ordinal, e.Time = t.index, uint32(i), t.time
@@ -202,10 +196,7 @@ func (t *tx) dropEvents(mark *eventMark, n uint64) {
 
 // checkEvents verifies the stored event count, and that each event is stored under the correct key.
 func (v *verifier) checkEvents() {
-	mark, _ := v.objects[keyEvents].(*eventMark)
-	if mark == nil {
-		mark = &eventMark{}
-	}
+	mark := valueOf[eventMark](v, keyEvents)
 	count := uint64(0)
 	for name, o := range v.objects {
 		e, ok := o.(*Event)

@@ -5,7 +5,6 @@ import (
 
 	"github.com/cockroachdb/pebble/v2"
 
-	"github.com/hizo/hizo/fsm/internal/auditlog"
 	"github.com/hizo/hizo/fsm/internal/db"
 )
 
@@ -49,15 +48,6 @@ func (s *Store) Flush() error { return db.Pebble(s.db).Flush() }
 
 // Sublevels counts the sublevels of Pebble's level 0.
 func (s *Store) Sublevels() int32 { return db.Pebble(s.db).Metrics().Levels[0].Sublevels }
-
-// ReadBlock returns the results of auditlog.Reader.BlockIndex.
-func (s *Store) ReadBlock(first uint64) (filter func() []byte, names [][][]byte) {
-	filter, names, err := auditlog.NewReader(db.Pebble(s.db), marksOf(s), &keptRecords).BlockIndex(first)
-	if err != nil {
-		panic(err)
-	}
-	return filter, names
-}
 
 // CacheBytes returns the size of the cache of decoded objects.
 func (s *Store) CacheBytes() int { return s.cache.Size() }

@@ -100,10 +100,7 @@ func (s *Store) isAuthor(principal, name string, o object) bool {
 }
 
 func authorsOf(f finder, name string) []string {
-	if l := find[authorList](f, prefixAuthors+name); l != nil {
-		return l.Principals
-	}
-	return nil
+	return valueOf[authorList](f, prefixAuthors+name).Principals
 }
 
 // recordAuthors updates the author lists of the grantOfEditors objects that the current command has

@@ -226,20 +226,10 @@ func (v *verifier) checkIdentities() {
 }
 
 func (v *verifier) checkCredential(name string, o object, principal string) {
-	if alive(v, o) && v.disabled(principal) {
+	if alive(v, o) && enabled(v, principal) != CodeOK {
 		v.reportf("%s is alive, and its principal %q is disabled", name, principal)
 	}
 	if live := indexOf(v.s, name) != 0; live != alive(v, o) {
 		v.reportf("%s of %q: Index disagrees with the state", name, principal)
 	}
-}
-
-func (v *verifier) disabled(name string) bool {
-	switch o := v.objects[name].(type) {
-	case *User:
-		return o.Disabled
-	case *Workload:
-		return o.Disabled
-	}
-	return true
 }

@@ -84,8 +84,12 @@ type IssuerPut struct {
 // IssuerDelete removes an issuer, and revokes all tokens obtained by logging in through it.
 type IssuerDelete struct{ Name string }
 
-// ClaimBindingPut creates or updates a claim binding.
+// ClaimBindingPut creates or updates a claim binding. If Binding.Epoch is NewEpoch, all tokens
+// obtained by logging in through the binding are revoked.
 type ClaimBindingPut struct{ Binding ClaimBinding }
+
+// NewEpoch asks ClaimBindingPut to replace the binding's epoch instead of keeping it.
+const NewEpoch = 1<<64 - 1
 
 // ClaimBindingDelete removes a claim binding, and revokes all tokens obtained by logging in through
 // it.
@@ -141,6 +145,7 @@ func (s *Store) ClaimBindings() []ClaimBinding { return list[ClaimBinding](s, Ob
 func (o *Issuer) changed() uint64       { return o.Changed }
 func (o *ClaimBinding) changed() uint64 { return o.Changed }
 func (o *assertion) changed() uint64    { return o.Changed }
+func (o *assertion) deleteAt() int64    { return o.Expires }
 
 // MACDomain implements MACed.
 func (Issuer) MACDomain() string { return "hizo/mac/issuer/1" }
@@ -209,7 +214,10 @@ func (b *ClaimBindingPut) apply(t *tx) outcome {
 	name := ObjClaimBinding(c.Name)
 	c.Created, c.Epoch, c.Changed = t.time, t.index, t.index
 	if have := find[ClaimBinding](t, name); have != nil {
-		c.Created, c.Epoch = have.Created, have.Epoch
+		c.Created = have.Created
+		if b.Binding.Epoch != NewEpoch {
+			c.Epoch = have.Epoch
+		}
 	} else if t.count(ObjClaimBinding("")) >= MaxClaimBindings {
 		return reject(CodeLimit)
 	}
@@ -277,13 +285,11 @@ func (t *tx) checkFederated(b *Login) outcome {
 			return reject(CodeUsed)
 		}
 		t.dropToken(have.Token)
-		t.clearExpiry(have.Expires, name)
 		out.Duplicate, out.replaced = true, true
 	}
 	t.put(name, &assertion{
 		Request: t.cmd.Request, Client: b.ClientKey, Token: token.Hash, Expires: b.AssertionExpires, Changed: t.index,
 	})
-	t.setExpiry(b.AssertionExpires, name)
 	return out
 }
 

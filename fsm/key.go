@@ -67,7 +67,7 @@ func (s *Store) KeyGeneration(purpose string) uint32 {
 func (s *Store) Keys() []WrappedKey { return list[WrappedKey](s, prefixKeyGen) }
 
 func (b *KeyAdd) apply(t *tx) outcome {
-	if len(all[WrappedKey](t, prefixKeyGen)) >= MaxKeys {
+	if t.count(prefixKeyGen) >= MaxKeys {
 		return reject(CodeLimit)
 	}
 	if t.hasStaleRoot(&b.Key) {
@@ -87,10 +87,7 @@ func (t *tx) addKeyGeneration(b *KeyAdd) outcome {
 	if !isPath(b.Key.Purpose) || b.Key.Generation == 0 || len(b.Key.Ciphertext) == 0 {
 		return reject(CodeInvalid)
 	}
-	current := uint32(0)
-	if head := find[keyHead](t, ObjKey(b.Key.Purpose)); head != nil {
-		current = head.Current
-	}
+	current := valueOf[keyHead](t, ObjKey(b.Key.Purpose)).Current
 	if b.Key.Generation <= current {
 		return reject(CodeExists)
 	}

@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"cmp"
 	"encoding/binary"
 	"maps"
 	"math"
@@ -210,6 +211,11 @@ func (t *tx) canRotateKey(name string) bool {
 		return false // this rotation is started by the KeyHoldersPropose command instead
 	}
 	return true
+}
+
+// requestKeyRotation starts a key rotation, unless one is in progress.
+func (t *tx) requestKeyRotation(name string) {
+	t.updateKeyRotation(name, func(k *KeyRotation) { k.Due = cmp.Or(k.Due, t.time) })
 }
 
 // finishKeyRotation marks a key rotation as finished, if one is in progress.

@@ -3,7 +3,9 @@ package fsm
 import (
 	"bytes"
 	"crypto/sha256"
+	"fmt"
 	"slices"
+	"strings"
 )
 
 // KeyHolderSet is a set of Shamir shares that together can unseal the cluster. Each share belongs
@@ -37,6 +39,17 @@ func (o KeyHolderSet) Confirmations() (n int) {
 		}
 	}
 	return n
+}
+
+// Describe returns the set for an audit record. It identifies each recipient by the first 8 bytes of
+// the SHA-256 of its text.
+func (o KeyHolderSet) Describe() string {
+	fingerprints := make([]string, len(o.Recipients))
+	for i, r := range o.Recipients {
+		fingerprints[i] = fmt.Sprintf("%.8x", sha256.Sum256([]byte(r)))
+	}
+	return fmt.Sprintf("key-holders=%d threshold=%d recipients=%s", len(o.Recipients), o.Threshold,
+		strings.Join(fingerprints, ","))
 }
 
 // KeyHoldersPropose proposes a new set of shares, which the key holders must then confirm.
@@ -166,11 +179,7 @@ func (b *KeyHoldersCommit) apply(t *tx) outcome {
 	})
 	t.finishKeyRotation(KeyKeyHolderShares)
 	if t.canRotateKey(KeyRoot) {
-		t.updateKeyRotation(KeyRoot, func(k *KeyRotation) {
-			if k.Due == 0 {
-				k.Due = t.time
-			}
-		})
+		t.requestKeyRotation(KeyRoot)
 	}
 	return done()
 }

@@ -4,13 +4,8 @@ import (
 	"encoding/binary"
 	"encoding/hex"
 	"errors"
-	"slices"
 	"strings"
 	"time"
-
-	"github.com/cockroachdb/pebble/v2"
-
-	"github.com/hizo/hizo/fsm/internal/db"
 )
 
 // A lease is a dynamic credential: a database user that the cluster creates for one run of a job
@@ -59,45 +54,6 @@ const (
 	maxLeaseBackoff     = 15 * time.Minute
 	maxLeaseError       = 256
 )
-
-// LeaseRole configures dynamic credentials: which temporary users are created on which database
-// server, and for how long.
-type LeaseRole struct {
-	Vault, Name string
-	// Revision is a random ID that changes whenever the role is updated. Each lease refers to the
-	// revision under which it was created.
-	Revision [16]byte
-	Target   string // "postgresql", "mariadb", "mysql" or "redis"
-	// address of the database server, such as "postgresql db.example:5432"
-	Server string
-	Config TargetOptions // settings for the database server
-	// AdminPath is the path, in this role's vault, of the secret that holds the database admin
-	// credentials. Hizo uses them to create users.
-	AdminPath  string
-	DefaultTTL int64  // milliseconds
-	MaxTTL     int64  // maximum lease lifetime in ms, including renewals
-	Limit      uint32 // maximum number of concurrent leases
-	By         string
-	MAC        []byte
-
-	Created int64  // set by Apply
-	Changed uint64 // set by Apply
-}
-
-func (o *LeaseRole) changed() uint64 { return o.Changed }
-
-// leaseTerms is one stored revision of a lease role. It is kept as long as it is the role's current
-// revision or any lease refers to it.
-type leaseTerms struct {
-	Role    LeaseRole
-	Leases  uint32
-	Changed uint64
-
-	Failure      string // why the last user could not be created; empty once a lease is activated
-	FailureAdmin uint32 // Lease.AdminVersion of the lease that failed
-}
-
-func (o *leaseTerms) changed() uint64 { return o.Changed }
 
 // LeaseState is the state of a lease.
 type LeaseState uint8
@@ -149,13 +105,6 @@ type Lease struct {
 
 func (o *Lease) changed() uint64 { return o.Changed }
 
-// LeaseRolePut creates or updates a lease role. Existing leases keep the revision that they were
-// created under.
-type LeaseRolePut struct{ Role LeaseRole }
-
-// LeaseRoleDelete removes a role and revokes its leases.
-type LeaseRoleDelete struct{ Vault, Name string }
-
 // LeaseCreate creates a lease. A retry with the same request ID revokes the first lease and creates
 // a new one, because the client may not have received the first password. The new lease uses a
 // different database user. Otherwise a delayed statement from the original request could overwrite
@@ -177,14 +126,6 @@ func leaseRoleOf(vault, name string) string { return vault + "/" + name }
 
 // Queue returns the name of the lease's revocation queue, VAULT/SERVER.
 func (l *Lease) Queue() string { return l.Vault + "/" + l.Server }
-
-// due returns the cluster time at which the lease expires.
-func (l *Lease) due() int64 {
-	if l.State == LeaseCreating {
-		return l.Deadline
-	}
-	return l.Expires
-}
 
 // scopes lists the groups that the lease belongs to, such as its role and its principal. Leases can
 // be listed and revoked by scope.
@@ -217,6 +158,21 @@ func (l *Lease) scopes() []string {
 	return scopes
 }
 
+func (l *Lease) indexKeys() (keys []string) {
+	for _, scope := range l.scopes() {
+		keys = append(keys, objLeaseOf(scope, l.Created, l.ID))
+	}
+	switch l.State {
+	case LeaseCreating:
+		return append(keys, objLeaseDue(l.Deadline, l.ID))
+	case LeaseActive:
+		return append(keys, objLeaseDue(l.Expires, l.ID))
+	case LeaseRevoking:
+		return append(keys, objLeaseQueue(l.Queue(), l.NextTry, l.ID))
+	}
+	return append(keys, objLeaseIrrevocable(l.ID))
+}
+
 // HolderVault returns the vault of the workload or pipeline that holds the lease. The result
 // differs from l.Vault only if l.Vault has shared the lease role or upstream with the holder's
 // vault (see Share).
@@ -232,17 +188,6 @@ func (l *Lease) HolderVault() string {
 }
 
 // MACDomain implements MACed.
-func (LeaseRole) MACDomain() string { return "hizo/mac/leaserole/1" }
-
-// MACBody implements MACed. It covers the whole role, because the role determines where the
-// database admin credentials are sent and how they are used.
-func (r LeaseRole) MACBody() []byte {
-	return tuple(nil).text(r.Vault).text(r.Name).bytes(r.Revision[:]).text(r.Target).text(r.Server).options(r.Config).
-		text(r.AdminPath).number(uint64(r.DefaultTTL)).number(uint64(r.MaxTTL)).
-		number(uint64(r.Limit)).text(r.By)
-}
-
-// MACDomain implements MACed.
 func (Lease) MACDomain() string { return "hizo/mac/lease/1" }
 
 // MACBody implements MACed. It covers everything that Apply does not set.
@@ -252,9 +197,6 @@ func (l Lease) MACBody() []byte {
 		number(uint64(l.MaxExpires)).number(uint64(l.AdminVersion)).text(l.Login).claims(l.Claims).text(l.Group).
 		text(l.Upstream)
 }
-
-// ObjLeaseRole returns the database key of a lease role, "leaserole/VAULT/NAME".
-func ObjLeaseRole(vault, name string) string { return "leaserole/" + vault + "/" + name }
 
 // ObjLease returns the database key of a lease.
 func ObjLease(id [16]byte) string { return prefixLease + LeaseText(id) }
@@ -308,235 +250,8 @@ func leaseOfKey(end string) (created uint64, id [16]byte) {
 	return binary.BigEndian.Uint64([]byte(end)), id
 }
 
-// LeaseRole returns the current revision of a lease role.
-func (s *Store) LeaseRole(vault, name string) (LeaseRole, bool) {
-	return read[LeaseRole](s, ObjLeaseRole(vault, name))
-}
-
-// LeaseTerms returns the given revision of a lease role, and the number of leases that refer to it.
-func (s *Store) LeaseTerms(revision [16]byte) (LeaseRole, uint32, bool) {
-	terms, ok := read[leaseTerms](s, objLeaseTerms(revision))
-	return terms.Role, terms.Leases, ok
-}
-
-// LeaseFailure returns why the last user of a lease role's revision could not be created (see
-// LeaseRevoke.Failure). It returns "" if a lease was activated since, or if the failed attempt used
-// another version of the admin secret than adminVersion.
-func (s *Store) LeaseFailure(revision [16]byte, adminVersion uint32) string {
-	if terms, _ := read[leaseTerms](s, objLeaseTerms(revision)); terms.FailureAdmin == adminVersion {
-		return terms.Failure
-	}
-	return ""
-}
-
-// LeaseRolesInUse returns the revisions of a vault's lease roles that are current or still have
-// leases. It reads the roles of all vaults.
-func (s *Store) LeaseRolesInUse(vault string) (roles []LeaseRole) {
-	for _, terms := range listAfter[leaseTerms](s, prefixLeaseTerms, "") {
-		if terms.Role.Vault == vault {
-			roles = append(roles, terms.Role)
-		}
-	}
-	return roles
-}
-
 // Lease returns the lease with the given ID, and whether it exists.
 func (s *Store) Lease(id [16]byte) (Lease, bool) { return read[Lease](s, ObjLease(id)) }
-
-// Leases lists up to `limit` leases of one group, in order of creation. The `of` argument is the
-// kind of group, such as LeasesOfRole, and `name` identifies the group, such as "VAULT/NAME". If
-// `of` is empty, all leases are listed, sorted by ID.
-//
-// Pass "" as the cursor for the first page, and the returned cursor for each later page. The
-// returned cursor is "" after the last page.
-func (s *Store) Leases(of, name, cursor string, limit int) (leases []Lease, next string) {
-	prefix := prefixLease
-	if of != "" {
-		prefix = leasesOf(leaseScope(of, name))
-	}
-	return s.pageLeases(prefix, cursor, limit, func(string) bool { return true })
-}
-
-// VaultLeases lists leases that relate to a vault. If `of` is LeasesOfRole, it lists the leases
-// issued by the vault's own lease roles. If `of` is LeasesOfShare, it lists the leases that the
-// vault has obtained from roles that other vaults share with it. Pagination works as in
-// Store.Leases.
-func (s *Store) VaultLeases(of, vault, cursor string, limit int) (leases []Lease, next string) {
-	return s.pageLeases(prefixLeaseOf+leaseScope(of, vault+"/"), cursor, limit, func(string) bool { return true })
-}
-
-// IrrevocableLeases lists up to limit leases whose database users could not be dropped. Pagination
-// works as in Store.Leases.
-func (s *Store) IrrevocableLeases(cursor string, limit int) (leases []Lease, next string) {
-	return s.pageLeases(prefixLeaseIrrevocable, cursor, limit, func(string) bool { return true })
-}
-
-// LeaseQueue lists up to limit leases from a revocation queue (Lease.Queue), earliest first. It
-// includes only leases that are due by the cluster time `until`. Pagination works as in
-// Store.Leases.
-func (s *Store) LeaseQueue(queue string, until int64, cursor string, limit int) (leases []Lease, next string) {
-	prefix := leaseQueueOf(queue)
-	return s.pageLeases(prefix, cursor, limit, func(key string) bool {
-		return int64(binary.BigEndian.Uint64([]byte(key[len(prefix):]))) <= until
-	})
-}
-
-// pageLeases reads leases through an index whose keys end with the lease ID. A cursor is the hex
-// encoding of a key without the prefix.
-func (s *Store) pageLeases(prefix, cursor string, limit int, want func(key string) bool) (leases []Lease, next string) {
-	from := prefix
-	if cursor != "" {
-		end, err := hex.DecodeString(cursor)
-		if err != nil {
-			return nil, ""
-		}
-		from = prefix + string(end) + "\x00"
-	}
-	d := s.acquire()
-	if d == nil {
-		return nil, ""
-	}
-	defer d.Release()
-	// Read from a snapshot, so that the index and the leases stay consistent during concurrent
-	// writes.
-	snap := db.Pebble(d).NewSnapshot()
-	defer snap.Close()
-	it, err := snap.NewIter(&pebble.IterOptions{LowerBound: []byte(from), UpperBound: prefixEnd(prefix)})
-	if err != nil {
-		s.fatal(err)
-	}
-	defer it.Close()
-	last := ""
-	for ok := it.First(); ok; ok = it.Next() {
-		key := string(it.Key())
-		if !want(key) {
-			break
-		}
-		if len(leases) == limit {
-			return leases, hex.EncodeToString([]byte(last))
-		}
-		last = key[len(prefix):]
-		name := key
-		if prefix != prefixLease {
-			name = ObjLease([16]byte([]byte(key[len(key)-16:])))
-		}
-		data, closer, err := snap.Get([]byte(name))
-		if errors.Is(err, pebble.ErrNotFound) {
-			continue // skip the inconsistent index entry; Verify reports it
-		}
-		if err != nil {
-			s.fatal(err)
-		}
-		o, err := decodeObject(name, data)
-		if err := errors.Join(err, closer.Close()); err != nil {
-			s.fatal(err)
-		}
-		leases = append(leases, *o.(*Lease))
-	}
-	if err := it.Error(); err != nil {
-		s.fatal(err)
-	}
-	return leases, ""
-}
-
-// LeaseQueues returns a map from the name of each non-empty revocation queue to the time of the
-// queue's next attempt to drop a database user. It does one database seek per queue, regardless of
-// the number of leases.
-func (s *Store) LeaseQueues() map[string]int64 {
-	out := map[string]int64{}
-	for from := ""; ; {
-		key, ok := s.first(prefixLeaseQueue, from)
-		if !ok {
-			return out
-		}
-		queue, rest, _ := strings.Cut(key[len(prefixLeaseQueue):], "\x00")
-		out[queue] = int64(binary.BigEndian.Uint64([]byte(rest)))
-		from = prefixLeaseQueue + queue + "\x01"
-	}
-}
-
-// LeasesDue returns the cluster time at which the next LeaseSweep command is needed, or 0 if it is
-// needed now. The time may be earlier than necessary. The second result is false if no lease is
-// waiting to expire or to be swept.
-func (s *Store) LeasesDue() (int64, bool) {
-	if _, marked := s.first(prefixLeaseMark, ""); marked {
-		return 0, true
-	}
-	key, ok := s.first(prefixLeaseDue, "")
-	if !ok {
-		return 0, false
-	}
-	return leaseDueAt(key), true
-}
-
-// LeaseCounts holds the number of leases by state.
-type LeaseCounts struct {
-	Held        int // leases that are being created or are active
-	Revoking    int // leases whose database users are waiting to be dropped
-	Irrevocable int // leases whose database users could not be dropped
-}
-
-// LeaseCounts counts the leases by state. It reads only database keys, and takes tens of
-// milliseconds for 100,000 leases.
-func (s *Store) LeaseCounts() LeaseCounts {
-	c := LeaseCounts{Revoking: s.count(prefixLeaseQueue), Irrevocable: s.count(prefixLeaseIrrevocable)}
-	c.Held = max(0, s.count(prefixLease)-c.Revoking-c.Irrevocable)
-	return c
-}
-
-func (r *LeaseRole) wellFormed() bool {
-	if !isSegment(r.Vault) || !isSegment(r.Name) || r.Revision == [16]byte{} || !isSegment(r.Target) ||
-		!isPath(r.Server) ||
-		!isPath(r.AdminPath) || len(r.Config) > MaxLeaseOptions || r.Limit == 0 ||
-		r.Limit > MaxRoleLeases ||
-		r.DefaultTTL <= 0 || r.MaxTTL < r.DefaultTTL {
-		return false
-	}
-	return slices.IsSortedFunc(r.Config, func(a, b TargetOption) int { return strings.Compare(a.Name, b.Name) })
-}
-
-func (b *LeaseRolePut) apply(t *tx) outcome {
-	role := b.Role
-	if !role.wellFormed() {
-		return reject(CodeInvalid)
-	}
-	if t.lookup(ObjVault(role.Vault)) == nil {
-		return reject(CodeNotFound)
-	}
-	if t.lookup(objLeaseTerms(role.Revision)) != nil {
-		return reject(CodeExists)
-	}
-	name := ObjLeaseRole(role.Vault, role.Name)
-	role.Created, role.Changed = t.time, t.index
-	if have := find[LeaseRole](t, name); have != nil {
-		role.Created = have.Created
-		t.dropTerms(have.Revision)
-	}
-	t.put(name, &role)
-	t.put(objLeaseTerms(role.Revision), &leaseTerms{Role: role, Changed: t.index})
-	t.touchMark(ObjSecretUses(role.Vault))
-	return done()
-}
-
-// dropTerms deletes a revision of a lease role if no lease refers to that revision. The caller must
-// not pass a role's current revision.
-func (t *tx) dropTerms(revision [16]byte) {
-	if terms := find[leaseTerms](t, objLeaseTerms(revision)); terms != nil && terms.Leases == 0 {
-		t.del(objLeaseTerms(revision))
-	}
-}
-
-func (b *LeaseRoleDelete) apply(t *tx) outcome {
-	name := ObjLeaseRole(b.Vault, b.Name)
-	have := find[LeaseRole](t, name)
-	if have == nil {
-		return reject(CodeNotFound)
-	}
-	t.del(name)
-	t.dropTerms(have.Revision)
-	t.markLeases(leaseMark{Scope: leaseScope(LeasesOfRole, leaseRoleOf(b.Vault, b.Name))})
-	return done()
-}
 
 func (b *LeaseCreate) apply(t *tx) outcome {
 	l := b.Lease
@@ -578,10 +293,6 @@ func (b *LeaseCreate) apply(t *tx) outcome {
 	l.State, l.Created, l.Deadline, l.Changed = LeaseCreating, t.index, t.time+millis(LeaseDeadline), t.index
 	l.Confirmed, l.Drops, l.Tries, l.NextTry, l.LastError = false, 0, 0, 0, ""
 	t.put(ObjLease(l.ID), &l)
-	t.setDue(&l)
-	for _, scope := range l.scopes() {
-		t.put(objLeaseOf(scope, l.Created, l.ID), &marker{})
-	}
 	more := *find[leaseTerms](t, objLeaseTerms(l.Revision))
 	more.Leases++
 	t.put(objLeaseTerms(l.Revision), &more)
@@ -607,20 +318,7 @@ func (b *LeaseActivate) apply(t *tx) outcome {
 	next := *have
 	next.State, next.Confirmed = LeaseActive, true
 	t.setLeaseFailure(have, "")
-	return t.changeLease(have, &next)
-}
-
-// setLeaseFailure stores why the user of a lease could not be created, or "" if it was created.
-func (t *tx) setLeaseFailure(l *Lease, why string) {
-	name := objLeaseTerms(l.Revision)
-	have := find[leaseTerms](t, name)
-	if have == nil || have.Failure == "" && why == "" {
-		return
-	}
-	next := *have
-	next.Failure = strings.ToValidUTF8(why[:min(len(why), maxLeaseError)], "")
-	next.FailureAdmin, next.Changed = l.AdminVersion, t.index
-	t.put(name, &next)
+	return t.changeLease(&next)
 }
 
 func (b *LeaseRenew) apply(t *tx) outcome {
@@ -639,33 +337,21 @@ func (b *LeaseRenew) apply(t *tx) outcome {
 	}
 	next := *have
 	next.Expires, next.MAC = b.Expires, b.MAC
-	return t.changeLease(have, &next)
+	return t.changeLease(&next)
 }
 
-// changeLease stores a lease whose expiry has changed, and updates the index of leases by expiry.
-func (t *tx) changeLease(have, next *Lease) outcome {
-	t.clearDue(have)
+// changeLease stores a lease whose expiry has changed.
+func (t *tx) changeLease(next *Lease) outcome {
 	next.Changed = t.index
 	t.put(ObjLease(next.ID), next)
-	t.setDue(next)
 	t.retainTokenForLease(next)
 	out := done()
 	out.note = leaseNote(next)
 	return out
 }
 
-func (t *tx) setDue(l *Lease) {
-	key := objLeaseDue(l.due(), l.ID)
-	t.put(key, &marker{})
-	t.due.lease = min(t.due.lease, key)
-}
-
-func (t *tx) clearDue(l *Lease) { t.del(objLeaseDue(l.due(), l.ID)) }
-
-// checkLeases checks that lease roles, their revisions, leases and the lease indexes are
-// consistent.
+// checkLeases checks that lease roles, their revisions and leases are consistent.
 func (v *verifier) checkLeases() {
-	expected := map[string]bool{}
 	counts := map[string]uint32{}
 	for name, o := range v.objects {
 		l, ok := o.(*Lease)
@@ -681,18 +367,8 @@ func (v *verifier) checkLeases() {
 		if find[leaseTerms](v, terms) == nil {
 			v.reportf("the terms of lease %q are missing", name)
 		}
-		switch l.State {
-		case LeaseCreating, LeaseActive:
-			expected[objLeaseDue(l.due(), l.ID)] = true
-		case LeaseRevoking:
-			expected[objLeaseQueue(l.Queue(), l.NextTry, l.ID)] = true
-		case LeaseIrrevocable:
-			expected[objLeaseIrrevocable(l.ID)] = true
-		default:
+		if l.State < LeaseCreating || l.State > LeaseIrrevocable {
 			v.reportf("lease %q has state %d", name, l.State)
-		}
-		for _, scope := range l.scopes() {
-			expected[objLeaseOf(scope, l.Created, l.ID)] = true
 		}
 	}
 	for name, o := range v.objects {
@@ -709,22 +385,6 @@ func (v *verifier) checkLeases() {
 		case *leaseMark:
 			if name != o.name() || o.Index > v.s.Position().Index {
 				v.reportf("mark %q is out of place", name)
-			}
-		case *marker:
-			if strings.HasPrefix(name, "lease") && !expected[name] {
-				v.reportf("the index key %q leads to no lease", name)
-			}
-		}
-	}
-	for name := range expected {
-		if v.objects[name] == nil {
-			v.reportf("the index key %q is missing", name)
-		}
-	}
-	if floor := v.s.sweeps.lease; floor != "" {
-		for name := range v.objects {
-			if strings.HasPrefix(name, prefixLeaseDue) && name < floor {
-				v.reportf("%q comes before the key at which sweeps begin", name)
 			}
 		}
 	}

@@ -123,26 +123,13 @@ func (t *tx) beginRevocation(l Lease) {
 	if l.State != LeaseCreating && l.State != LeaseActive {
 		return
 	}
-	t.clearDue(&l)
 	l.State, l.Tries, l.NextTry, l.Changed = LeaseRevoking, 0, t.time, t.index
 	t.put(ObjLease(l.ID), &l)
-	t.put(objLeaseQueue(l.Queue(), l.NextTry, l.ID), &marker{})
 }
 
-// forgetLease deletes a lease and its index entries.
+// forgetLease deletes a lease, and its role's revision if nothing else uses that.
 func (t *tx) forgetLease(l *Lease) {
-	switch l.State {
-	case LeaseCreating, LeaseActive:
-		t.clearDue(l)
-	case LeaseRevoking:
-		t.del(objLeaseQueue(l.Queue(), l.NextTry, l.ID))
-	case LeaseIrrevocable:
-		t.del(objLeaseIrrevocable(l.ID))
-	}
 	t.del(ObjLease(l.ID))
-	for _, scope := range l.scopes() {
-		t.del(objLeaseOf(scope, l.Created, l.ID))
-	}
 	name := objLeaseTerms(l.Revision)
 	if have := find[leaseTerms](t, name); have != nil {
 		less := *have
@@ -463,7 +450,6 @@ func (t *tx) recordLeaseOutcome(l Lease, o *LeaseOutcome) {
 		t.forgetLease(&l)
 		return
 	}
-	t.del(objLeaseQueue(l.Queue(), l.NextTry, l.ID))
 	l.Changed = t.index
 	if o.Dropped {
 		// The lease was never activated, so a former leader's request to create the database user
@@ -477,9 +463,6 @@ func (t *tx) recordLeaseOutcome(l Lease, o *LeaseOutcome) {
 	}
 	if l.Tries >= LeaseTries || o.Permanent && l.Tries >= LeasePermanentTries {
 		l.State, l.NextTry = LeaseIrrevocable, 0
-		t.put(objLeaseIrrevocable(l.ID), &marker{})
-	} else {
-		t.put(objLeaseQueue(l.Queue(), l.NextTry, l.ID), &marker{})
 	}
 	t.put(ObjLease(l.ID), &l)
 }
@@ -492,9 +475,7 @@ func leaseBackoff(tries uint32) time.Duration {
 
 func (b *LeaseRetry) apply(t *tx) outcome {
 	return t.updateIrrevocableLeases(b.IDs, func(l Lease) {
-		t.del(objLeaseIrrevocable(l.ID))
 		l.State, l.Tries, l.NextTry, l.Changed = LeaseRevoking, 0, t.time, t.index
-		t.put(objLeaseQueue(l.Queue(), l.NextTry, l.ID), &marker{})
 		t.put(ObjLease(l.ID), &l)
 	})
 }

@@ -1,7 +1,6 @@
 package fsm
 
 import (
-	"errors"
 	"fmt"
 
 	"github.com/cockroachdb/pebble/v2"
@@ -56,12 +55,7 @@ func (s *Store) Level() uint32 {
 func (s *Store) HighestLevel() uint32 { return s.highestLevel }
 
 // level returns the cluster's feature level at the time of the command being applied.
-func (t *tx) level() uint32 {
-	if l := find[level](t, ObjLevel); l != nil {
-		return max(l.Level, 1)
-	}
-	return 1
-}
+func (t *tx) level() uint32 { return max(valueOf[level](t, ObjLevel).Level, 1) }
 
 // apply raises the cluster's feature level. It halts the node if this build does not support the
 // new level, which can happen after a downgrade. The halt leaves the whole Raft entry unapplied, so
@@ -87,16 +81,9 @@ func (m *Member) supportsLevel(level uint32) bool { return max(m.Level, 1) >= le
 // checkLevel rejects a database whose feature level this build does not support. It runs before
 // anything else is read from the database.
 func checkLevel(s *Store, d *pebble.DB) error {
-	data, closer, err := d.Get([]byte(ObjLevel))
-	if errors.Is(err, pebble.ErrNotFound) {
-		return nil
-	}
-	if err != nil {
-		return fmt.Errorf("read the cluster's level: %w", err)
-	}
-	o, err := decodeObject(ObjLevel, data)
-	if err := errors.Join(err, closer.Close()); err != nil {
-		return fmt.Errorf("read the cluster's level: %w", err)
+	o, _, err := loadObject(d, ObjLevel)
+	if o == nil {
+		return err
 	}
 	if have := o.(*level).Level; have > s.highestLevel {
 		return &LevelError{Cluster: have, Build: s.highestLevel}

@@ -33,6 +33,7 @@ type Link struct {
 }
 
 func (o *Link) changed() uint64 { return o.Changed }
+func (o *Link) deleteAt() int64 { return o.Expires + millis(OneTimeRetention) }
 
 // LinkApprove is the command that stores a one-time link for break-glass access. It is proposed
 // once enough key holders have approved the link. The command also replaces the stored list of
@@ -100,7 +101,6 @@ func (b *Link) apply(t *tx) outcome {
 	}
 	l.Spent, l.Revocations, l.Changed = 0, revocationsOf(t, ObjUser(l.User)).Credentials, t.index
 	t.put(name, &l)
-	t.setExpiry(l.Expires+millis(OneTimeRetention), name)
 	return done()
 }
 

@@ -42,6 +42,7 @@ type JoinToken struct {
 }
 
 func (o *JoinToken) changed() uint64 { return o.Changed }
+func (o *JoinToken) deleteAt() int64 { return o.Expires + millis(OneTimeRetention) }
 
 // Membership holds the settings that control when the leader promotes and removes members
 // automatically.
@@ -151,9 +152,6 @@ func (s *Store) JoinToken(hash []byte) (JoinToken, bool) {
 	return read[JoinToken](s, ObjJoinToken(hash))
 }
 
-// JoinTokens lists all join tokens, including used ones.
-func (s *Store) JoinTokens() []JoinToken { return list[JoinToken](s, ObjJoinToken(nil)) }
-
 // Membership returns the Membership settings. It returns false if they were never changed.
 func (s *Store) Membership() (Membership, bool) { return read[Membership](s, ObjMembership) }
 
@@ -172,7 +170,6 @@ func (b *JoinTokenPut) apply(t *tx) outcome {
 	j.Changed = t.index
 	t.put(name, &j)
 	t.recordCreation(name, t.index)
-	t.setExpiry(j.Expires+millis(OneTimeRetention), name)
 	return done()
 }
 
@@ -289,11 +286,7 @@ func (b *MemberRemove) apply(t *tx) outcome {
 	// An approved member may have the root key, or a share of it from before it was quarantined or
 	// demoted. Record the rotation, so that it also happens if the member's name is reused.
 	if have.Approved && t.cluster().Deal != 0 {
-		t.updateKeyRotation(KeyRoot, func(k *KeyRotation) {
-			if k.Due == 0 {
-				k.Due = t.time
-			}
-		})
+		t.requestKeyRotation(KeyRoot)
 	}
 	return signersChanged(t.cluster(), have)
 }
@@ -324,10 +317,7 @@ func (b *MemberVote) apply(t *tx) outcome {
 // hasOtherVoter reports whether any member other than `id` is a voter. The surviving node of a
 // recovery from quorum loss is treated as a voter, even if its NonVoter flag is set.
 func (t *tx) hasOtherVoter(id string) bool {
-	survivor := ""
-	if r := find[Recovery](t, ObjRecovered); r != nil {
-		survivor = r.Recovered.Node
-	}
+	survivor := valueOf[Recovery](t, ObjRecovered).Recovered.Node
 	return slices.ContainsFunc(all[Member](t, ObjMember("")), func(m *Member) bool {
 		return m.ID != id && m.Approved && (!m.NonVoter || m.ID == survivor)
 	})

@@ -179,7 +179,7 @@ func decodeObject(name string, data []byte) (object, error) {
 	return o, nil
 }
 
-// marker is an empty object, used for index entries whose key holds all the information.
+// marker is an empty object, whose key holds all the information. See index.go.
 type marker struct{}
 
 // changeMark is a version stamp for a whole group of objects, such as all policies. It holds the

@@ -121,6 +121,7 @@ func revocationPrefix(vault, pipeline string) string {
 func (o *Pipeline) changed() uint64                    { return o.Changed }
 func (o *runner) changed() uint64                      { return o.Changed }
 func (o *EncryptedVariableRevocation) changed() uint64 { return o.Changed }
+func (o *EncryptedVariableRevocation) deleteAt() int64 { return o.Expires }
 
 // MACDomain implements MACed.
 func (Pipeline) MACDomain() string { return "hizo/mac/pipeline/1" }
@@ -223,7 +224,7 @@ func (p *Pipeline) valid() bool {
 
 func (b *PipelinePut) apply(t *tx) outcome {
 	p := b.Pipeline
-	if !p.valid() || len(p.Variables) > MaxPipelineVariables {
+	if !p.valid() {
 		return reject(CodeInvalid)
 	}
 	name := ObjPipeline(p.Vault, p.Name)
@@ -273,19 +274,14 @@ func (b *PipelineDelete) apply(t *tx) outcome {
 	for _, id := range have.Identities {
 		t.del(ObjRunner(id))
 	}
-	for _, u := range all[PipelineUser](t, ObjPipelineUser(b.Vault, b.Name, "")) {
-		t.dropPipelineUser(u)
+	for name := range t.names(ObjPipelineUser(b.Vault, b.Name, ""), "") {
+		t.del(name)
 	}
 	t.revokeLeases(LeasesOfPipeline, b.Vault+"/"+b.Name)
-	for name, o := range t.scan(revocationPrefix(b.Vault, b.Name)) {
-		if r := o.(*EncryptedVariableRevocation); r.Expires != 0 {
-			t.clearExpiry(r.Expires, name)
-		}
+	for name := range t.names(revocationPrefix(b.Vault, b.Name), "") {
 		t.del(name)
 	}
-	if name := ObjIDAudiences(b.Vault, b.Name); t.lookup(name) != nil {
-		t.del(name)
-	}
+	t.del(ObjIDAudiences(b.Vault, b.Name))
 	t.del(ObjPipeline(b.Vault, b.Name))
 	t.del(objPipelineMark(b.Vault, b.Name))
 	t.emit(Event{Kind: EventPipelineChanged, Vault: b.Vault, Path: b.Name})
@@ -308,15 +304,12 @@ func (b *EncryptedVariableRevocation) apply(t *tx) outcome {
 	if b.Expires != 0 && b.Expires <= t.time {
 		return reject(CodeExpired)
 	}
-	if len(all[EncryptedVariableRevocation](t, revocationPrefix(b.Vault, b.Pipeline))) >= MaxVariableRevocations {
+	if t.count(revocationPrefix(b.Vault, b.Pipeline)) >= MaxVariableRevocations {
 		return reject(CodeLimit)
 	}
 	r := *b
 	r.Created, r.Changed = t.time, t.index
 	t.put(name, &r)
-	if r.Expires != 0 {
-		t.setExpiry(r.Expires, name)
-	}
 	t.emit(Event{Kind: EventPipelineChanged, Vault: b.Vault, Path: b.Pipeline})
 	return done()
 }
@@ -391,8 +384,8 @@ func ObjPipelineUser(vault, pipeline, principal string) string {
 func (u *PipelineUser) changed() uint64 { return u.Changed }
 func (u *PipelineUser) name() string    { return ObjPipelineUser(u.Vault, u.Pipeline, u.Principal) }
 
-func (u *PipelineUser) indexKey() string {
-	return prefixMayRun + u.Principal + "\x00" + u.Vault + "/" + u.Pipeline
+func (u *PipelineUser) indexKeys() []string {
+	return []string{prefixMayRun + u.Principal + "\x00" + u.Vault + "/" + u.Pipeline}
 }
 
 // MACDomain implements MACed.
@@ -434,14 +427,13 @@ func (b *PipelineUsersSet) apply(t *tx) outcome {
 		case u.Vault != vault || u.Pipeline != pipeline || !isUser(u.Principal) && !isGroup(u.Principal):
 			return reject(CodeInvalid)
 		case b.Remove:
-			t.dropPipelineUser(&u)
+			t.del(u.name())
 			t.revokeLeases(leasesOfPipelineUser, vault+"/"+pipeline+"/"+u.Principal)
 		case isUser(u.Principal) && t.enabled(u.Principal) != CodeOK:
 			return reject(t.enabled(u.Principal))
 		default:
 			u.Changed = t.index
 			t.put(u.name(), &u)
-			t.put(u.indexKey(), &marker{})
 		}
 		if isGroup(u.Principal) {
 			t.touchMark(ObjVaultGrants(vault))
@@ -453,24 +445,19 @@ func (b *PipelineUsersSet) apply(t *tx) outcome {
 	return done()
 }
 
-func (t *tx) dropPipelineUser(u *PipelineUser) {
-	t.del(u.name())
-	t.del(u.indexKey())
-}
-
 // removePipelineGrants removes all of a principal's permissions to run pipelines, so that a later
 // principal with the same name does not inherit them.
 func (t *tx) removePipelineGrants(principal string) {
 	prefix := prefixMayRun + principal + "\x00"
 	for key := range t.scan(prefix) {
 		vault, pipeline, _ := strings.Cut(key[len(prefix):], "/")
-		t.dropPipelineUser(&PipelineUser{Vault: vault, Pipeline: pipeline, Principal: principal})
+		t.del(ObjPipelineUser(vault, pipeline, principal))
 	}
 }
 
 // checkPipelines checks that the workload-to-pipeline index agrees with the pipelines' identities.
 func (v *verifier) checkPipelines() {
-	runners, indexed := 0, 0
+	runners := 0
 	for name, o := range v.objects {
 		switch o := o.(type) {
 		case *Pipeline:
@@ -485,13 +472,8 @@ func (v *verifier) checkPipelines() {
 			}
 		case *PipelineUser:
 			if name != o.name() || v.objects[ObjPipeline(o.Vault, o.Pipeline)] == nil ||
-				v.objects[o.indexKey()] == nil || !isGroup(o.Principal) && enabled(v, o.Principal) != CodeOK {
+				!isGroup(o.Principal) && enabled(v, o.Principal) != CodeOK {
 				v.reportf("grant %q belongs to no pipeline, or to no enabled user", name)
-			}
-			indexed++
-		case *marker:
-			if strings.HasPrefix(name, prefixMayRun) {
-				indexed--
 			}
 		case *runner:
 			runners--
@@ -501,9 +483,6 @@ func (v *verifier) checkPipelines() {
 				v.reportf("revocation %q belongs to no pipeline", name)
 			}
 		}
-	}
-	if indexed != 0 {
-		v.reportf("%d index entries without a permission to run a pipeline", -indexed)
 	}
 	if runners != 0 {
 		v.reportf("pipelines name %d more workloads than run one", runners)

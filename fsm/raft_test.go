@@ -222,37 +222,6 @@ func TestReadersDuringSwap(t *testing.T) {
 	readers.Wait()
 }
 
-// Persist writes the same snapshot stream if the sink is not a *snapshot.Sink, but some other
-// implementation of raft.SnapshotSink.
-func TestPersistToForeignSink(t *testing.T) {
-	from := newReplica(t)
-	historyOf(from, 20)
-	store := raft.NewInmemSnapshotStore()
-	fsmSnapshot, err := from.store.Snapshot()
-	if err != nil {
-		t.Fatal(err)
-	}
-	k, err := store.Create(1, 20, 1, raft.Configuration{}, 1, nil)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := fsmSnapshot.Persist(k); err != nil {
-		t.Fatal(err)
-	}
-	_, stream, err := store.Open(k.ID())
-	if err != nil {
-		t.Fatal(err)
-	}
-	to := newReplica(t)
-	if err := to.store.Restore(stream); err != nil {
-		t.Fatal(err)
-	}
-	fsmtest.Check(t, from.store, to.store)
-	if names, _ := from.fs.List("state"); len(names) != 2 {
-		t.Errorf("left behind: %v", names)
-	}
-}
-
 // Reads of a closed store find nothing or return an error. They never panic, because requests may
 // still be running when a node stops.
 func TestReadsAfterClose(t *testing.T) {

@@ -108,8 +108,6 @@ func (t *tx) storeResult(out *outcome) {
 	}
 	t.put(objRequest(t.cmd.Request, t.cmd.Principal), m)
 	t.accept()
-	ms, _ := requestTime(t.cmd.Request)
-	t.due.requests = min(t.due.requests, ms)
 }
 
 const prefixRequest = "request/"

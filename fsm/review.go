@@ -64,6 +64,8 @@ type storedRequester struct {
 	Expires   int64
 }
 
+func (o *storedRequester) deleteAt() int64 { return o.Expires }
+
 const prefixRequester = "requester/"
 
 // vault returns the vault whose quota a storedRequester counts against, or "" if there is none.
@@ -80,15 +82,11 @@ func (t *tx) putRequester(r *Requester) string {
 	}
 	hash := scopeHash(encodeObject(r))
 	name := prefixRequester + hash
-	if have := find[storedRequester](t, name); have != nil {
-		t.clearExpiry(have.Expires, name)
-	} else if d := find[Delegation](t, ObjDelegation(r.vault())); d != nil &&
+	if d := find[Delegation](t, ObjDelegation(r.vault())); d != nil && t.lookup(name) == nil &&
 		t.acceptedUsage(prefixUsage + r.vault()).Used[LimitLogins] >= LimitLogins.Max(d.Quota)/2 {
 		return ""
 	}
-	expires := t.time + millis(MaxLifetime+LifetimeMargin)
-	t.put(name, &storedRequester{Requester: *r, Expires: expires})
-	t.setExpiry(expires, name)
+	t.put(name, &storedRequester{Requester: *r, Expires: t.time + millis(MaxLifetime+LifetimeMargin)})
 	return hash
 }
 
@@ -186,16 +184,10 @@ func (b *AccessReview) apply(t *tx) outcome {
 	return done()
 }
 
-// denyUse removes a consumer from the consumers of the secret in c.Uses[i], unless that use is
-// already denied. It records the consumer as a recipient instead, because its process may still use
-// the value.
+// denyUse records a consumer that loses the secret in c.Uses[i] as a recipient, because its process
+// may still use the value.
 func (t *tx) denyUse(c *consumer, i int) {
-	if c.Denied[i] {
-		return
-	}
-	u := &c.Uses[i]
-	t.del(objUsing(u, c))
-	if u.Version != 0 && t.tracksRecipients(u.Vault, u.Path) {
+	if u := &c.Uses[i]; !c.Denied[i] && u.Version != 0 && t.tracksRecipients(u.Vault, u.Path) {
 		list := t.recipients(u.Vault, u.Path)
 		list.add(c.Principal, u.Version, u.Since)
 		t.put(objRecipients(u.Vault, u.Path), list)
@@ -211,8 +203,6 @@ func (t *tx) reviewConsumer(r *ConsumerReview) {
 	for i := range have.Uses {
 		if r.Revoked || r.Denied[i] {
 			t.denyUse(have, i)
-		} else if have.Denied[i] {
-			t.put(objUsing(&have.Uses[i], have), &marker{})
 		}
 	}
 	if r.Revoked {

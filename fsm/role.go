@@ -55,13 +55,15 @@ func (b *RoleBinding) setKey() string {
 	return prefixVaultRoles + b.Vault + "/" + b.Principal
 }
 
-// indexKey returns the database key of the binding's index entry. The bindings of one principal in
-// one vault share an entry.
-func (b *RoleBinding) indexKey() string {
-	if b.Vault == "" {
-		return objHolder(b.Role, b.Principal)
+// indexKeys implements hasIndexEntries. The bindings of one principal in one vault share an entry.
+func (o *roleSet) indexKeys() (keys []string) {
+	for _, b := range o.Bindings {
+		if b.Vault != "" {
+			return []string{prefixRoleVault + b.Principal + "\x00" + b.Vault}
+		}
+		keys = append(keys, objHolder(b.Role, b.Principal))
 	}
-	return prefixRoleVault + b.Principal + "\x00" + b.Vault
+	return keys
 }
 
 // MACDomain implements MACed.
@@ -149,17 +151,13 @@ func (b *RoleBinding) apply(t *tx) outcome {
 // addRoleBinding adds a role binding. It returns false if the principal has the role already.
 func (t *tx) addRoleBinding(b RoleBinding) bool {
 	b.Created, b.Changed = t.time, t.index
-	next := roleSet{Changed: t.index}
-	if have := find[roleSet](t, b.setKey()); have != nil {
-		next.Bindings = slices.Clone(have.Bindings)
-	}
+	next := roleSet{Bindings: slices.Clone(valueOf[roleSet](t, b.setKey()).Bindings), Changed: t.index}
 	at, found := slices.BinarySearchFunc(next.Bindings, b, byRole)
 	if found {
 		return false
 	}
 	next.Bindings = slices.Insert(next.Bindings, at, b)
 	t.put(b.setKey(), &next)
-	t.put(b.indexKey(), &marker{})
 	if b.Vault != "" {
 		t.touchMark(ObjVaultGrants(b.Vault))
 	}
@@ -187,9 +185,6 @@ func (r *RoleRevoke) apply(t *tx) outcome {
 	} else if b.Role == RoleSecurityEngineer && t.isLastSecurityEngineer(b.Principal) {
 		return reject(CodeLastSecurityEngineer)
 	}
-	if b.Vault == "" || len(left) == 0 {
-		t.del(b.indexKey())
-	}
 	if len(left) == 0 {
 		t.del(b.setKey())
 		return done()
@@ -212,10 +207,9 @@ func (t *tx) isLastSecurityEngineer(name string) bool {
 	return true
 }
 
-// checkRoles checks the role bindings and their indexes. It also checks that at least one
-// SecurityEngineer remains.
+// checkRoles checks the role bindings, and that at least one SecurityEngineer remains.
 func (v *verifier) checkRoles() {
-	indexed, engineers, able := map[string]bool{}, 0, 0
+	engineers, able := 0, 0
 	for name, o := range v.objects {
 		set, ok := o.(*roleSet)
 		if !ok {
@@ -225,13 +219,12 @@ func (v *verifier) checkRoles() {
 			v.reportf("%q is empty", name)
 		}
 		for i, b := range set.Bindings {
-			indexed[b.indexKey()] = true
-			if b.setKey() != name || v.objects[b.indexKey()] == nil || i > 0 && byRole(set.Bindings[i-1], b) >= 0 ||
+			if b.setKey() != name || i > 0 && byRole(set.Bindings[i-1], b) >= 0 ||
 				v.objects[b.Principal] == nil && !isGroup(b.Principal) {
 				v.reportf("role binding %q of %q is out of place", b.Role, b.Principal)
 			}
 			if b.Role == RoleSecurityEngineer && b.Vault == "" {
-				if engineers++; !v.disabled(b.Principal) {
+				if engineers++; enabled(v, b.Principal) == CodeOK {
 					able++
 				}
 			}
@@ -239,10 +232,5 @@ func (v *verifier) checkRoles() {
 	}
 	if engineers > 0 && able == 0 {
 		v.reportf("no enabled SecurityEngineer is left")
-	}
-	for name := range v.objects {
-		if !indexed[name] && (strings.HasPrefix(name, prefixHolder) || strings.HasPrefix(name, prefixRoleVault)) {
-			v.reportf("%q is an index entry without a role binding", name)
-		}
 	}
 }

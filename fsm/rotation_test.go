@@ -513,12 +513,46 @@ func TestEditsKeepTheVersionsThatARotationNeeds(t *testing.T) {
 	w.want(fsm.CodeRotating, w.edit(fsm.MaxVersions+1))
 }
 
+// Exposure follows the value, through any write that copies it to a newer version.
 func TestEditKeepsTheExposureOfTheRotatedValue(t *testing.T) {
-	w := newRotated(t, nil)
-	w.toPromoted()
-	w.ok(w.do(&fsm.RotationRun{Vault: "ml", Path: "db", Now: true}), w.edit(3))
-	w.ok(w.advance(4, 5), w.advance(5, 7), w.stage(4))
-	if !w.s.WithoutGrace(new(w.rotation())) {
-		t.Error("version 3 has the leaked value of version 2, but gets a grace period")
+	// The secret has two fields, and the rotation changes the second.
+	note, password := []fsm.FieldChange{{}, {Source: 2}}, []fsm.FieldChange{{Source: 1}, {}}
+	for _, c := range []struct {
+		when    string
+		write   []fsm.FieldChange
+		exposed bool
+	}{{"idle", note, true}, {"stuck", note, true}, {"promoted", note, true}, {"stuck", password, false}} {
+		w := newRotated(t, nil)
+		stage := func() {
+			begin, head := w.stage(w.head().Next), w.head()
+			body := begin.Body.(*fsm.RotationBegin)
+			body.Old, body.Dates = head.Current, fsm.DateChange{From: head.Current, Fields: password}
+			w.ok(begin)
+		}
+		switch w.later(1000); c.when {
+		case "stuck":
+			stage()
+			w.ok(w.fail(fsm.RotationStaged, false))
+		case "promoted":
+			stage()
+			w.ok(w.advance(1, 2), w.advance(2, 3), w.advance(3, 4))
+		}
+		w.ok(w.do(&fsm.RotationRun{Vault: "ml", Path: "db", Now: true}))
+		w.later(1000)
+		edit := w.edit(w.head().Next)
+		edit.Body.(*fsm.SecretPut).Dates = fsm.DateChange{From: w.head().Current, Fields: c.write}
+		if w.ok(edit); c.when == "promoted" {
+			w.ok(w.advance(4, 5), w.advance(5, 7))
+		}
+		w.later(1000)
+		if stage(); w.s.WithoutGrace(new(w.rotation())) != c.exposed {
+			t.Errorf("%+v: the grace period is skipped: %t", c, !c.exposed)
+		}
+		w.ok(w.advance(1, 2), w.advance(2, 3), w.advance(3, 4))
+		w.later(60_000)
+		w.ok(w.advance(4, 5), w.advance(5, 7))
+		if stage(); w.s.WithoutGrace(new(w.rotation())) {
+			t.Errorf("%+v: the rotation after that has no grace period either", c)
+		}
 	}
 }

@@ -49,8 +49,8 @@ func (n ShareName) Key() string {
 	return prefixShare + n.Vault + "/" + n.With + "/" + n.Kind + "/" + n.Name
 }
 
-func (n ShareName) indexKey() string {
-	return prefixSharedWith + n.With + "/" + n.Vault + "/" + n.Kind + "/" + n.Name
+func (s *Share) indexKeys() []string {
+	return []string{prefixSharedWith + s.With + "/" + s.Vault + "/" + s.Kind + "/" + s.Name}
 }
 
 func (n ShareName) valid() bool {
@@ -128,7 +128,6 @@ func (b *Share) apply(t *tx) outcome {
 	next := *b
 	next.Created = t.time
 	t.put(b.Key(), &next)
-	t.put(b.indexKey(), &marker{})
 	t.touchMark(ObjVaultGrants(b.Vault))
 	return done()
 }
@@ -137,7 +136,6 @@ func (b *ShareRemove) apply(t *tx) outcome {
 	if !b.valid() {
 		return reject(CodeInvalid)
 	}
-	t.del(b.indexKey())
 	out := t.remove(b.Key(), ObjVaultGrants(b.Vault))
 	if out.Code == CodeOK {
 		t.revokeUnsharedLeases(b.Vault, b.With)
@@ -145,19 +143,11 @@ func (b *ShareRemove) apply(t *tx) outcome {
 	return out
 }
 
-// checkShares checks that the shares and their index agree.
+// checkShares checks that each share is valid, and stored under its own key.
 func (v *verifier) checkShares() {
-	indexed := 0
 	for name, o := range v.objects {
-		if s, ok := o.(*Share); ok {
-			if indexed++; name != s.Key() || !s.valid() || v.objects[s.indexKey()] == nil {
-				v.reportf("share %q is out of place", name)
-			}
-		} else if strings.HasPrefix(name, prefixSharedWith) {
-			indexed--
+		if s, ok := o.(*Share); ok && (name != s.Key() || !s.valid()) {
+			v.reportf("share %q is out of place", name)
 		}
-	}
-	if indexed != 0 {
-		v.reportf("%d index entries without a share", -indexed)
 	}
 }

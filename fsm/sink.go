@@ -301,11 +301,7 @@ func (t *tx) enact(c *SinkChange, mac []byte) outcome {
 }
 
 func (b *Retention) apply(t *tx) outcome {
-	have := find[Retention](t, ObjRetention)
-	if have == nil {
-		have = &Retention{}
-	}
-	if b.Keep < 0 || have.Shortens(b.Keep) {
+	if b.Keep < 0 || valueOf[Retention](t, ObjRetention).Shortens(b.Keep) {
 		return reject(CodeDenied)
 	}
 	return t.enact(&SinkChange{Keep: b.Keep}, b.MAC)

@@ -3,7 +3,6 @@ package fsm
 import (
 	"errors"
 	"fmt"
-	"io"
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/hashicorp/raft"
@@ -45,16 +44,13 @@ type fsmSnapshot struct {
 // Release implements raft.FSMSnapshot.
 func (*fsmSnapshot) Release() {}
 
-// Persist implements raft.FSMSnapshot. It fails on I/O errors, and if the store was closed or
-// restored after Snapshot was called.
+// Persist implements raft.FSMSnapshot. The sink must come from the store of OpenSnapshots. Persist
+// fails on I/O errors, and if the store was closed or restored after Snapshot was called.
 func (p *fsmSnapshot) Persist(to raft.SnapshotSink) error {
-	if own, ok := to.(*snapshot.Sink); ok {
-		return p.checkpoint(own)
+	sink, ok := to.(*snapshot.Sink)
+	if !ok {
+		return fmt.Errorf("snapshot %s: cannot write to a %T", to.ID(), to)
 	}
-	return p.stream(to)
-}
-
-func (p *fsmSnapshot) checkpoint(sink *snapshot.Sink) error {
 	s := p.store
 	index, term := sink.Position()
 	d, err := s.flushUpTo(p.at.RestoreID, index, term)
@@ -67,36 +63,6 @@ func (p *fsmSnapshot) checkpoint(sink *snapshot.Sink) error {
 	}
 	cluster, _ := s.Cluster()
 	return sink.CommitCheckpoint(cluster.ID, p.at.RestoreID, d.Name())
-}
-
-// stream writes the snapshot through a temporary Pebble checkpoint. It is used when the destination
-// is not a *snapshot.Sink, as in tests.
-func (p *fsmSnapshot) stream(to raft.SnapshotSink) error {
-	s := p.store
-	d, err := s.flushUpTo(p.at.RestoreID, p.at.Index, p.at.Term)
-	if err != nil {
-		return err
-	}
-	defer d.Release()
-	dir := s.dir.Join("stream.tmp")
-	if err := s.dir.FS.RemoveAll(dir); err != nil {
-		return err
-	}
-	if err := db.Pebble(d).Checkpoint(dir); err != nil {
-		return err
-	}
-	cluster, _ := s.Cluster()
-	r, _, err := snapshot.NewStream(snapshot.Source{
-		FS: s.dir.FS, Dir: dir, Cluster: cluster.ID, Index: p.at.Index, Term: p.at.Term,
-	})
-	if err == nil {
-		_, err = io.Copy(to, r)
-		err = errors.Join(err, r.Close())
-	}
-	if err == nil {
-		err = to.Close()
-	}
-	return errors.Join(err, s.dir.FS.RemoveAll(dir))
 }
 
 // flushUpTo flushes all applied entries to disk, and returns the database. The caller must release

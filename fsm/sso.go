@@ -175,7 +175,6 @@ func (b *SSOUnbind) apply(t *tx) outcome {
 func (t *tx) unbindSSOAccount(user string) bool {
 	have := find[SSOAccount](t, ObjSSOAccount(user))
 	if have != nil {
-		t.del(ObjSSOAccount(user))
 		t.deleteWithOrigin(ObjSSOAccount(user))
 		t.put(objSSOSubject(have.Issuer, have.Subject), &ssoSubject{})
 	}
@@ -204,7 +203,6 @@ func (b *SSOLogin) apply(t *tx) outcome {
 		return reject(code)
 	}
 	t.put(ticket, &assertion{Token: b.Token.Hash, Expires: b.TicketExpires, Changed: t.index})
-	t.setExpiry(b.TicketExpires, ticket)
 	t.recordUse(b.Token.ssoAccount())
 	return done()
 }

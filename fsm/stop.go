@@ -1,5 +1,7 @@
 package fsm
 
+import "slices"
+
 // PrincipalStop atomically disables a principal and requests emergency rotations of the listed
 // secrets. An emergency rotation revokes the old value as soon as the new value is current, without
 // waiting for the grace period or for clients. Secrets without a configured rotation are skipped,
@@ -23,6 +25,34 @@ func objExposure(vault, path string) string { return "exposure/" + vault + "/" +
 
 func (e *exposure) skipsGrace(r *Rotation) bool {
 	return e != nil && r.inProgress() && r.Attempt.Old <= e.Through
+}
+
+// inheritExposure extends a secret's exposure to its current version, if that version has only
+// copied the fields that the next rotation replaces from an exposed one. A write to another field,
+// or a rollback, then does not bring the grace period back. `change` belongs to the rotation's version.
+func (t *tx) inheritExposure(head *Secret, change DateChange) {
+	name := objExposure(head.Vault, head.Path)
+	e := find[exposure](t, name)
+	if e == nil || head.Current <= e.Through {
+		return
+	}
+	dates := find[storedDates](t, objDates(head.Vault, head.Path, head.Current))
+	if dates == nil { // no field was copied
+		return
+	}
+	for i, d := range dates.Fields {
+		if slices.ContainsFunc(change.Fields, func(f FieldChange) bool { return int(f.Source) == i+1 }) {
+			continue // the rotation keeps this field
+		}
+		// A field is dated like the version that set it. Cluster time can go back, so only
+		// equality means anything.
+		for n := head.Current; n > e.Through && n >= head.Oldest; n-- {
+			if find[storedVersion](once{t}, objVersion(head.Vault, head.Path, n)).Created == d.Changed {
+				return
+			}
+		}
+	}
+	t.put(name, &exposure{Through: head.Current, Principal: e.Principal, Joined: e.Joined})
 }
 
 // WithoutGrace reports whether the rotation attempt in progress skips the grace period, because the
@@ -69,13 +99,7 @@ func (b *PrincipalStop) apply(t *tx) outcome {
 	if !b.Disable.Disabled || !isIdentity(principal) || len(b.Rotate) > MaxRefs {
 		return reject(CodeInvalid)
 	}
-	var again bool
-	switch have := t.lookup(principal).(type) {
-	case *User:
-		again = have.Disabled
-	case *Workload:
-		again = have.Disabled
-	}
+	again := t.enabled(principal) == CodeDenied
 	if out := b.Disable.apply(t); out.Code != CodeOK {
 		return out
 	}

@@ -28,6 +28,7 @@
 package fsm
 
 import (
+	"cmp"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -222,24 +223,12 @@ func (s *Store) switchDatabase(d *db.DB) error {
 	if err := checkLevel(s, db.Pebble(d)); err != nil {
 		return err
 	}
-	position, err := loadPosition(db.Pebble(d))
-	if err != nil {
-		return err
-	}
-	now, err := loadUint64(db.Pebble(d), keyTime)
-	if err != nil {
-		return err
-	}
-	size, err := loadUint64(db.Pebble(d), keySize)
-	if err != nil {
-		return err
-	}
-	history, err := loadUint64(db.Pebble(d), keyHistory)
-	if err != nil {
-		return err
-	}
-	log, err := openAuditLog(db.Pebble(d))
-	if err != nil {
+	position, errPosition := loadPosition(db.Pebble(d))
+	now, errTime := loadUint64(db.Pebble(d), keyTime)
+	size, errSize := loadUint64(db.Pebble(d), keySize)
+	history, errHistory := loadUint64(db.Pebble(d), keyHistory)
+	log, errLog := openAuditLog(db.Pebble(d))
+	if err := cmp.Or(errPosition, errTime, errSize, errHistory, errLog); err != nil {
 		return err
 	}
 	if err := auditlog.Reset(&s.auditWriter, log, size); err != nil {
@@ -273,20 +262,9 @@ func (s *Store) load(name string, keep bool) object {
 	if s.closed {
 		return nil
 	}
-	data, closer, err := db.Pebble(s.db).Get([]byte(name))
-	if errors.Is(err, pebble.ErrNotFound) {
-		if keep {
-			s.cacheObject(name, nil, 0)
-		}
-		return nil
-	}
+	o, size, err := loadObject(db.Pebble(s.db), name)
 	if err != nil {
-		s.fatal(fmt.Errorf("read state: %w", err))
-	}
-	o, err := decodeObject(name, data)
-	size := len(data)
-	if err := errors.Join(err, closer.Close()); err != nil {
-		s.fatal(fmt.Errorf("read state: object %q: %w", name, err))
+		s.fatal(err)
 	}
 	if keep {
 		s.cacheObject(name, o, size)
@@ -323,6 +301,14 @@ func find[T any](f finder, name string) *T {
 	return nil
 }
 
+// valueOf returns a shallow copy of the named object, or the zero value if it is absent.
+func valueOf[T any](f finder, name string) (value T) {
+	if o := find[T](f, name); o != nil {
+		value = *o
+	}
+	return value
+}
+
 // read returns a shallow copy of the named object from the committed state, and whether the object
 // exists.
 func read[T any](s *Store, name string) (T, bool) {
@@ -344,6 +330,23 @@ func (s *Store) acquire() *db.DB {
 	}
 	s.db.Acquire()
 	return s.db
+}
+
+// loadObject reads an object and its encoded size, bypassing the cache. It returns nil if the
+// object is absent.
+func loadObject(r pebble.Reader, name string) (o object, size int, err error) {
+	data, closer, err := r.Get([]byte(name))
+	if errors.Is(err, pebble.ErrNotFound) {
+		return nil, 0, nil
+	}
+	if err == nil {
+		o, err = decodeObject(name, data)
+		err = errors.Join(err, closer.Close())
+	}
+	if err != nil {
+		return nil, 0, fmt.Errorf("read state: object %q: %w", name, err)
+	}
+	return o, len(data), nil
 }
 
 func loadUint64(r pebble.Reader, key string) (uint64, error) {

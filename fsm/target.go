@@ -29,3 +29,11 @@ func (o TargetOptions) Map() map[string]string {
 	}
 	return m
 }
+
+// Size returns the total length of the names and values, in bytes.
+func (o TargetOptions) Size() (n int) {
+	for _, option := range o {
+		n += len(option.Name) + len(option.Value)
+	}
+	return n
+}

@@ -118,10 +118,7 @@ func (s *Store) Token(hash []byte) (Token, bool) {
 }
 
 func revocationsOf(f finder, principal string) revocationCount {
-	if g := find[revocationCount](f, objRevocations(principal)); g != nil {
-		return *g
-	}
-	return revocationCount{}
+	return valueOf[revocationCount](f, objRevocations(principal))
 }
 
 // alive reports whether the object o is not revoked. Tokens, client certificates and secret IDs are
@@ -182,7 +179,6 @@ func (t *tx) putToken(token Token) Code {
 	}
 	token.Changed = t.index
 	t.put(name, &storedToken{Token: token, Revocations: revocationsOf(t, token.Principal).Tokens})
-	t.setExpiry(token.Expires+millis(TokenRetention), name)
 	return CodeOK
 }
 
@@ -206,7 +202,6 @@ func (t *tx) dropToken(hash []byte) bool {
 	}
 	live := alive(t, have)
 	t.del(name)
-	t.clearExpiry(have.deleteAt(), name)
 	return live
 }
 
@@ -369,8 +364,6 @@ func (b *TokenRenew) apply(t *tx) outcome {
 	next := *have
 	next.Token.Expires, next.Token.MAC, next.Token.Changed = b.Expires, b.MAC, t.index
 	t.put(name, &next)
-	t.clearExpiry(have.deleteAt(), name)
-	t.setExpiry(next.deleteAt(), name)
 	return done()
 }
 
@@ -439,8 +432,6 @@ func (t *tx) retainToken(name string, until int64) {
 	next := *have
 	next.LeasesUntil = until
 	t.put(name, &next)
-	t.clearExpiry(have.deleteAt(), name)
-	t.setExpiry(next.deleteAt(), name)
 }
 
 // allowedAfterExpiry reports whether the current command is allowed with an expired token.

@@ -3,7 +3,6 @@ package fsm
 import (
 	"encoding/binary"
 	"fmt"
-	"math"
 	"slices"
 	"strings"
 
@@ -41,7 +40,6 @@ type tx struct {
 
 	batch any // a *pebble.Batch; see batchOf
 	audit auditlog.Tx
-	due   sweeps        // earliest expiry times among the objects that this entry has added
 	freed []db.KeyRange // key ranges to compact after this entry
 }
 
@@ -58,7 +56,6 @@ func newTx(s *Store, index, term uint64) *tx {
 	batch := db.Pebble(s.db).NewBatch()
 	return &tx{
 		s: s, index: index, term: term, time: s.time, batch: batch, audit: auditlog.Begin(&s.auditWriter, batch),
-		due: sweeps{expiry: math.MaxInt64, requests: math.MaxInt64, lease: "\xff"},
 	}
 }
 
@@ -100,16 +97,21 @@ func (t *tx) del(name string) { t.staged = append(t.staged, staged{name: name}) 
 func (t *tx) accept() {
 	t.stageUsage()
 	for _, w := range t.staged {
-		if t.overlay == nil {
-			t.overlay = make(map[string]object)
-		}
-		if _, again := t.overlay[w.name]; !again {
-			t.order = append(t.order, w.name)
-		}
-		t.overlay[w.name] = w.object
+		t.updateIndexes(w)
+		t.acceptWrite(w)
 	}
 	t.events = append(t.events, t.stagedEvents...)
 	t.discard()
+}
+
+func (t *tx) acceptWrite(w staged) {
+	if t.overlay == nil {
+		t.overlay = make(map[string]object)
+	}
+	if _, again := t.overlay[w.name]; !again {
+		t.order = append(t.order, w.name)
+	}
+	t.overlay[w.name] = w.object
 }
 
 // discard drops the staged changes of the current command.
@@ -148,6 +150,7 @@ func (t *tx) commit() {
 			}
 			continue
 		}
+		s.sweeps.lower(name)
 		data := encodeObject(o)
 		sizes[i] = len(data)
 		t.must(batchOf(t).Set([]byte(name), data, nil))
@@ -174,7 +177,6 @@ func (t *tx) commit() {
 	s.mu.Unlock()
 
 	t.audit.Commit()
-	s.sweeps.lower(t.due)
 	t.must(batchOf(t).Close())
 	if t.changesMembers() {
 		t.must(db.Pebble(s.db).Flush())

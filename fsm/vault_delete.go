@@ -83,10 +83,11 @@ func (b *VaultDelete) apply(t *tx) outcome {
 	case len(vaultContents(vault, t.names, t.enabled)) > 0:
 		return superseded(ObjVault(vault)) // the proposer saw an empty vault; its next attempt names the contents
 	}
-	t.deleteVaultGrants(vault)
+	t.deleteForeignGrants(vault)
 	purpose, workloads := vaultPurpose(vault), ObjWorkload(vault+"/")
 	for _, prefix := range []string{
 		workloads, objOrigin(workloads), objMetadata(vault, ""), prefixKeyGen + purpose + "\x00",
+		ObjRoles(workloads), prefixVaultRoles + vault + "/", prefixShare + vault + "/",
 	} {
 		for name := range t.names(prefix, "") {
 			t.del(name)
@@ -102,34 +103,17 @@ func (b *VaultDelete) apply(t *tx) outcome {
 	return done()
 }
 
-// deleteVaultGrants deletes the role bindings in a vault and those of its workloads, and the shares
-// that the vault gives or receives.
-func (t *tx) deleteVaultGrants(vault string) {
-	deleteRoles := func(name string) {
-		for _, b := range t.accepted(name).(*roleSet).Bindings {
-			t.del(b.indexKey())
-		}
-		t.del(name)
-	}
-	workloads := ObjWorkload(vault + "/")
-	for _, prefix := range []string{prefixVaultRoles + vault + "/", ObjRoles(workloads)} {
-		for name := range t.names(prefix, "") {
-			deleteRoles(name)
-		}
-	}
-	for name := range t.names(prefixRoleVault+workloads, "") {
+// deleteForeignGrants deletes what other vaults have granted to a vault: the role bindings of its
+// workloads, and the shares that it receives.
+func (t *tx) deleteForeignGrants(vault string) {
+	for name := range t.names(prefixRoleVault+ObjWorkload(vault+"/"), "") {
 		principal, in, _ := strings.Cut(name[len(prefixRoleVault):], "\x00")
-		deleteRoles(prefixVaultRoles + in + "/" + principal)
+		t.del(prefixVaultRoles + in + "/" + principal)
 		t.touchMark(ObjVaultGrants(in))
-	}
-	for _, s := range all[Share](t, prefixShare+vault+"/") {
-		t.del(s.Key())
-		t.del(s.indexKey())
 	}
 	for name := range t.names(prefixSharedWith+vault+"/", "") {
 		s := shareOfIndex(name[len(prefixSharedWith):])
 		t.del(s.Key())
-		t.del(name)
 		t.touchMark(ObjVaultGrants(s.Vault))
 	}
 }

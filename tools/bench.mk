@@ -13,8 +13,7 @@ VAULT_VERSION := 2.0.1
 VAULT ?= $(TOOLS)/vault-$(VAULT_VERSION)/bin/vault
 
 $(TOOLS)/vault-%/bin/vault:
-	@command -v micromamba >/dev/null || { echo 'micromamba is missing: install it, or set VAULT=PATH or VAULT='; exit 1; }
-	micromamba create -y -q -p $(abspath $(TOOLS))/vault-$* --override-channels -c conda-forge vault==$*
+	HIZO_TEST_CONDA= tools/conda.sh vault=$*
 
 # BEFORE=COMMIT compares with that commit in the scenarios starts, throughput, http and sizing.
 # $(call build_at,PACKAGE) builds the target from the commit in its stem.

@@ -220,6 +220,6 @@ e2e-kubernetes: build ## Install the Helm chart in a real API server, and run it
 	helm=$$(tools/conda.sh kubernetes-helm=4.2.0); \
 	PATH=$(abspath bin):$$server:$$client:$$helm:$$PATH $(GO) test -vet=off ./deploy/helm -kubernetes -count=1 -timeout 20m -v $(ARGS)
 
-e2e-dist: dist ## Check that the release is reproducible, and install it
-	@tools/install-deps.sh --require mandoc python3
+e2e-dist: dist ## Check that the release is reproducible, install it, and run the quick start
+	@tools/install-deps.sh --require mandoc python3 python3-venv softhsm2
 	deploy/release/test.sh

@@ -202,20 +202,6 @@ func parseClientAddr(b []byte) (netip.AddrPort, error) {
 	return a, nil
 }
 
-// clientWriteTimeout is the timeout for relaying the leader's response to a client.
-const clientWriteTimeout = 30 * time.Second
-
-// timeoutConn is a client connection with a write timeout. A client that stops reading is
-// disconnected, which frees its connection slot.
-type timeoutConn struct{ net.Conn }
-
-func (r timeoutConn) Write(b []byte) (int, error) {
-	if err := r.SetWriteDeadline(time.Now().Add(clientWriteTimeout)); err != nil {
-		return 0, err
-	}
-	return r.Conn.Write(b)
-}
-
 // relay copies bytes between a client and a server until the server closes the connection. If the
 // client closes first, relay calls the `ended` function to notify the server. The caller must close
 // both connections after relay returns.

@@ -1,6 +1,7 @@
 package transport
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -84,11 +85,7 @@ type sharedDial struct {
 // takes it over.
 func (m *Mux) dial(ctx context.Context, peer Peer, proto string) (*Stream, error) {
 	fail := func(err error) (*Stream, error) {
-		name := peer.ID
-		if name == "" {
-			name = "node"
-		}
-		return nil, fmt.Errorf("dial %s at %s: %w", name, peer.Addr, err)
+		return nil, fmt.Errorf("dial %s at %s: %w", cmp.Or(peer.ID, "node"), peer.Addr, err)
 	}
 	if peer.Key == ([32]byte{}) {
 		return fail(ErrWrongKey)

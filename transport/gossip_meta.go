@@ -3,7 +3,7 @@ package transport
 import (
 	"encoding/binary"
 	"errors"
-	"unicode/utf8"
+	"strings"
 )
 
 // Each node advertises its peer address in memberlist's node metadata, encoded as:
@@ -43,13 +43,5 @@ func decodeMeta(b []byte) (peerAddr string, err error) {
 // validAddr reports whether an address is short enough and consists of printable ASCII characters
 // without spaces. Addresses appear in logs, so they must not contain control characters.
 func validAddr(s string) bool {
-	if len(s) > maxMetaAddr || !utf8.ValidString(s) {
-		return false
-	}
-	for _, r := range s {
-		if r <= ' ' || r == 0x7f || r > 0x7e {
-			return false
-		}
-	}
-	return true
+	return len(s) <= maxMetaAddr && !strings.ContainsFunc(s, func(r rune) bool { return r <= ' ' || r > '~' })
 }

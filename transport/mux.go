@@ -13,6 +13,7 @@
 package transport
 
 import (
+	"cmp"
 	"context"
 	"crypto"
 	"crypto/tls"
@@ -112,18 +113,10 @@ func Listen(cfg Config) (*Mux, error) {
 	if cfg.Clock == nil {
 		cfg.Clock = time.Now
 	}
-	if cfg.HandshakeTimeout <= 0 {
-		cfg.HandshakeTimeout = 5 * time.Second
-	}
-	if cfg.MaxHandshakes <= 0 {
-		cfg.MaxHandshakes = 64
-	}
-	if cfg.MaxJoiners <= 0 {
-		cfg.MaxJoiners = 64
-	}
-	if cfg.JoinerLifetime <= 0 {
-		cfg.JoinerLifetime = 5 * time.Minute
-	}
+	cfg.HandshakeTimeout = cmp.Or(cfg.HandshakeTimeout, 5*time.Second)
+	cfg.MaxHandshakes = cmp.Or(cfg.MaxHandshakes, 64)
+	cfg.MaxJoiners = cmp.Or(cfg.MaxJoiners, 64)
+	cfg.JoinerLifetime = cmp.Or(cfg.JoinerLifetime, 5*time.Minute)
 	cert, err := selfSigned(cfg.ID, cfg.Signer)
 	if err != nil {
 		return nil, err
@@ -139,7 +132,7 @@ func Listen(cfg Config) (*Mux, error) {
 		signer:     seal.NewSigner(cfg.Signer),
 		forwarders: forwarders{conns: make(map[string]*grpc.ClientConn)},
 		members:    limit.NewKnownNetworks(nil),
-		rejections: rate.NewLimiter(1, 20),
+		rejections: limit.LogLines(),
 	}
 	m.ctx, m.cancel = context.WithCancelCause(context.Background())
 	if err := m.rotateDelegatedKey(); err != nil {

@@ -61,12 +61,7 @@ func (p *pending) evict() {
 func (p *pending) remove(c net.Conn) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	for i := range p.conns {
-		if p.conns[i] == c {
-			p.conns = append(p.conns[:i:i], p.conns[i+1:]...)
-			return
-		}
-	}
+	p.conns = slices.DeleteFunc(p.conns, func(other net.Conn) bool { return other == c })
 }
 
 // closeAll aborts all handshakes, and rejects new ones.

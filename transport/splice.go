@@ -14,6 +14,7 @@ import (
 	"google.golang.org/protobuf/types/known/wrapperspb"
 
 	"github.com/hizo/hizo/transport/limit"
+	"github.com/hizo/hizo/transport/outbound"
 )
 
 // SpliceConfig configures a Splicer.
@@ -255,12 +256,16 @@ func newPath(m *Mux, id, port string) *path {
 // forwardTimeout limits how long a client waits for this node to connect to the leader.
 const forwardTimeout = 5 * time.Second
 
+// clientWriteTimeout disconnects a client that stops reading, which frees its connection slot.
+const clientWriteTimeout = 30 * time.Second
+
 // forward copies data between a client and the leader until one of them closes the connection, or
 // ctx is done.
 func (p *path) forward(ctx context.Context, client net.Conn) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	context.AfterFunc(ctx, func() { _ = client.Close() })
+	toClient := outbound.WithWriteTimeout(client, clientWriteTimeout)
 	slow := time.AfterFunc(forwardTimeout, cancel)
 	if p.port != "" {
 		leader, err := p.dial(ctx)
@@ -270,7 +275,7 @@ func (p *path) forward(ctx context.Context, client net.Conn) error {
 		slow.Stop()
 		defer p.dialed.Delete(leader.LocalAddr().String())
 		context.AfterFunc(ctx, func() { _ = leader.Close() })
-		relay(timeoutConn{client}, leader, leader.(*net.TCPConn).CloseWrite)
+		relay(toClient, leader, leader.(*net.TCPConn).CloseWrite)
 		return nil
 	}
 	from, ok := client.RemoteAddr().(*net.TCPAddr)
@@ -285,7 +290,7 @@ func (p *path) forward(ctx context.Context, client net.Conn) error {
 	if err != nil {
 		return err
 	}
-	relay(timeoutConn{client}, &messageStream{call: call}, call.CloseSend)
+	relay(toClient, &messageStream{call: call}, call.CloseSend)
 	return nil
 }
 

@@ -141,7 +141,7 @@ var reasons = map[string]reason{
 	},
 	hizov1.ReasonUsed: {
 		code:  codes.FailedPrecondition,
-		next:  "the one-time credential was used before: ask for a new one, and find out who used it; requeued jobs and job arrays must log in with a signed token instead (docs/guides/slurm.md)",
+		next:  "the one-time credential was used before: ask for a new one, and find out who used it; if it was a requeued job, use signed tokens instead (docs/guides/slurm.md)",
 		codes: []fsm.Code{fsm.CodeUsed},
 	},
 	hizov1.ReasonInvalid: {

@@ -7,10 +7,8 @@ import (
 	"encoding/base64"
 	"errors"
 	"fmt"
-	"math"
 	"runtime/debug"
 	"runtime/metrics"
-	"strconv"
 	"strings"
 	"unicode"
 	"unicode/utf8"
@@ -281,28 +279,14 @@ func (p phc) String() string {
 
 func parsePHC(s string) (phc, error) {
 	parts := strings.Split(s, "$")
-	if len(s) > 512 || len(parts) != 6 || parts[0] != "" || parts[1] != "argon2id" ||
-		parts[2] != "v="+strconv.Itoa(argon2.Version) {
+	if len(s) > 512 || len(parts) != 6 {
 		return phc{}, ErrPasswordHash
 	}
 	var p phc
-	costs := strings.Split(parts[3], ",")
-	if len(costs) != 3 {
+	_, err := fmt.Sscanf(parts[3], "m=%d,t=%d,p=%d", &p.params.Memory, &p.params.Time, &p.params.Threads)
+	if err != nil {
 		return phc{}, ErrPasswordHash
 	}
-	var values [3]uint64
-	for i, prefix := range []string{"m=", "t=", "p="} {
-		digits, ok := strings.CutPrefix(costs[i], prefix)
-		n, err := strconv.ParseUint(digits, 10, 32)
-		if !ok || err != nil || strconv.FormatUint(n, 10) != digits {
-			return phc{}, ErrPasswordHash
-		}
-		values[i] = n
-	}
-	if values[2] > math.MaxUint8 {
-		return phc{}, ErrPasswordHash
-	}
-	p.params = Params{Memory: uint32(values[0]), Time: uint32(values[1]), Threads: uint8(values[2])}
 	if err := p.params.check(); err != nil {
 		return phc{}, fmt.Errorf("%w: %w", ErrPasswordHash, err)
 	}
@@ -313,7 +297,9 @@ func parsePHC(s string) (phc, error) {
 	if err1 != nil || err2 != nil || len(p.salt) < 8 || len(p.salt) > 64 || len(p.key) < 16 || len(p.key) > 64 {
 		return phc{}, ErrPasswordHash
 	}
-	if p.String() != s { // require the canonical form, because Go's base64 decoder skips newlines
+	// Requiring the canonical form checks the algorithm and its version. It also rejects what the
+	// decoders above tolerate, such as leading zeros and newlines.
+	if p.String() != s {
 		return phc{}, ErrPasswordHash
 	}
 	return p, nil

@@ -113,7 +113,7 @@ func checksum(body string) string {
 
 // Hash returns the value that the cluster stores instead of the token. A token has 256 random bits,
 // so the hash needs no salt or key stretching. The hash also covers the token's kind.
-func (t Token) Hash() [sha256.Size]byte { return hashText("hizo/token/v1", t.text) }
+func (t Token) Hash() [sha256.Size]byte { return sha256.Sum256([]byte("hizo/token/v1\x00" + t.text)) }
 
 // ID returns the token's public identifier for lists and the audit log: the first 8 bytes of its
 // hash, in hex.
@@ -121,11 +121,6 @@ func (t Token) ID() string { return TokenID(t.Hash()) }
 
 // TokenID is the ID of the token with this hash.
 func TokenID(hash [sha256.Size]byte) string { return hex.EncodeToString(hash[:8]) }
-
-func hashText(domain, text string) [sha256.Size]byte {
-	// The zero byte separates the two parts unambiguously, because no domain string contains one.
-	return sha256.Sum256([]byte(domain + "\x00" + text))
-}
 
 // Reveal returns the text of the token. Use it only to deliver the token to its owner.
 func (t Token) Reveal() string { return t.text }

@@ -15,8 +15,9 @@ import (
 	"io"
 	"io/fs"
 	"os"
-	"path/filepath"
 	"runtime"
+
+	"github.com/hizo/hizo/crypto/durable"
 )
 
 const maxSize = 4 << 10
@@ -63,19 +64,7 @@ func (f File) Write(path string) error {
 	if err != nil {
 		return err
 	}
-	tmp, err := os.CreateTemp(filepath.Dir(path), ".bootstrap-*") // CreateTemp uses mode 0600
-	if err != nil {
-		return fmt.Errorf("bootstrap file: %w", err)
-	}
-	defer os.Remove(tmp.Name())
-	_, err = tmp.Write(append(data, '\n'))
-	if err := errors.Join(err, tmp.Sync(), tmp.Close()); err != nil {
-		return fmt.Errorf("bootstrap file: %w", err)
-	}
-	if err := os.Rename(tmp.Name(), path); err != nil {
-		return fmt.Errorf("bootstrap file: %w", err)
-	}
-	return nil
+	return durable.WriteFile(path, append(data, '\n'))
 }
 
 // Read reads and parses the file. It returns ErrPermissions if anyone but the owner has access to

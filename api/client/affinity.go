@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"math/rand/v2"
-	"sync"
 	"time"
 
 	"github.com/hizo/hizo/api/hizov1"
@@ -16,31 +15,18 @@ import (
 // A watch misses no events when it moves.
 
 // affinity holds a call's order of preference among the nodes, and the node that the call currently
-// uses. It is only for calls that any node can serve.
+// uses. It is only for calls that any node can serve. Only the caller's goroutine uses it.
 type affinity struct {
 	seed uint64
-	mu   sync.Mutex
 	at   string
 	// rejected is set when a node is full or lags. Such a node still reports that it is ready, so the
-	// next stream waits much longer before it returns. Only the caller's goroutine uses this field.
+	// next stream waits much longer before it returns.
 	rejected bool
 }
 
 type affinityKey struct{}
 
 func newAffinity() *affinity { return &affinity{seed: rand.Uint64()} }
-
-func (p *affinity) set(addr string) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.at = addr
-}
-
-func (p *affinity) where() string {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return p.at
-}
 
 func withAffinity(ctx context.Context, p *affinity) context.Context {
 	return context.WithValue(ctx, affinityKey{}, p)
@@ -57,20 +43,16 @@ func affinityOf(ctx context.Context) *affinity {
 // a preferred node.
 var errPreferredNodeReady = errors.New("a node that this watch prefers is ready again")
 
-// awaitPreferredNode polls the nodes that the watch ranks above its current node, and calls `leave`
-// when one of them is ready. The interval has random jitter, so that watches do not all return to a
+// awaitPreferredNode polls the nodes that p ranks above its current node, and calls `leave` when one
+// of them is ready. The interval has random jitter, so that watches do not all return to a
 // restarted node at once.
-func (c *Client) awaitPreferredNode(ctx context.Context, p *affinity, every time.Duration, leave func(error)) {
-	for {
-		timer := time.NewTimer(every/2 + rand.N(every))
-		select {
-		case <-timer.C:
-		case <-ctx.Done():
-			timer.Stop()
-			return
-		}
+func (c *Client) awaitPreferredNode(ctx context.Context, p affinity, every time.Duration, leave func(error)) {
+	for sleep(ctx, every/2+rand.N(every)) {
 		c.refresh(false)
-		for _, addr := range c.preferred(p) {
+		for _, addr := range c.ranked(p.seed) {
+			if weight(p.seed, addr) <= weight(p.seed, p.at) {
+				continue
+			}
 			check, cancel := context.WithTimeout(ctx, c.cfg.SuspectAfter)
 			_, ready := c.checkHealth(check, addr, hizov1.HealthReady)
 			cancel()
@@ -81,19 +63,4 @@ func (c *Client) awaitPreferredNode(ctx context.Context, p *affinity, every time
 			}
 		}
 	}
-}
-
-// preferred returns the nodes that rank higher than the current node in p's order of preference.
-func (c *Client) preferred(p *affinity) []string {
-	at := p.where()
-	if at == "" {
-		return nil
-	}
-	var better []string
-	for _, addr := range c.ranked(p.seed) {
-		if weight(p.seed, addr) > weight(p.seed, at) {
-			better = append(better, addr)
-		}
-	}
-	return better
 }

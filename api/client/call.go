@@ -202,9 +202,8 @@ func (c *Client) newCall(ctx context.Context, method string) *call {
 
 // outgoing returns a context with the request ID and the token as gRPC metadata.
 func (k *call) outgoing(ctx context.Context) (context.Context, error) {
-	md, _ := metadata.FromOutgoingContext(ctx)
-	md = md.Copy()
-	if md == nil {
+	md, ok := metadata.FromOutgoingContext(ctx) // returns a copy
+	if !ok {
 		md = metadata.MD{}
 	}
 	md.Set(hizov1.MetaRequestID, k.id)
@@ -294,14 +293,7 @@ func (k *call) choose() string {
 	if k.found != "" {
 		return k.found
 	}
-	if k.hint != "" {
-		for _, a := range k.c.addresses(k.hint) {
-			if !k.tried[a] {
-				return a
-			}
-		}
-	}
-	for _, a := range k.candidates() {
+	for _, a := range slices.Concat(k.c.addresses(k.hint), k.candidates()) {
 		if !k.tried[a] {
 			return a
 		}
@@ -318,21 +310,13 @@ func (k *call) candidates() []string {
 
 // backOff waits a random time, whose upper limit doubles each time.
 func (k *call) backOff(ctx context.Context) error {
-	most := k.c.cfg.BackoffMax
-	if shift := min(k.round, 20); k.c.cfg.BackoffBase<<shift < most {
-		most = k.c.cfg.BackoffBase << shift
-	}
-	k.round++
+	most := min(k.c.cfg.BackoffMax, k.c.cfg.BackoffBase<<min(k.round, 20))
 	d := max(rand.N(most)+1, k.wait)
-	k.wait = 0
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-ctx.Done():
+	k.round, k.wait = k.round+1, 0
+	if !sleep(ctx, d) {
 		return ctx.Err()
-	case <-timer.C:
-		return nil
 	}
+	return nil
 }
 
 // handleFailure handles a failed attempt. It returns nil if the call should be retried, and
@@ -365,10 +349,6 @@ func (k *call) handleFailure(ctx context.Context, sent bool, err error) error {
 		k.markGone(k.c.nameOf(addr))
 	} else {
 		k.markResponsive(addr)
-	}
-	if v == ambiguous && sentOnce(k.method) {
-		k.unknown = true
-		return k.giveUpError(e)
 	}
 	switch v {
 	case final:
@@ -407,12 +387,15 @@ func (k *call) handleFailure(ctx context.Context, sent bool, err error) error {
 	case nodeUnusable:
 		k.c.forgetLeader(addr)
 		k.rejected[addr] = e
-		if k.allRejected() && !k.mayUnseal(e) {
+		if e := k.sealedOr(e); k.allRejected() && !k.mayUnseal(e) {
 			return k.finalError(e)
 		}
 	case ambiguous:
 		k.unknown = true
 		k.c.forgetLeader(addr)
+		if sentOnce(k.method) {
+			return k.giveUpError(e)
+		}
 	}
 	k.log(ctx, addr, e.Reason, e.Code.String())
 	return nil
@@ -465,10 +448,10 @@ func (k *call) handleNotSent(ctx context.Context, addr string, err error) error 
 	if ce.failedVerification() {
 		k.rejected[addr] = &Error{
 			Reason: ReasonUnreachable, Code: codes.Unavailable, Node: addr, cause: ce,
-			Message: fmt.Sprintf("%v: check that --cacert is the CA of this cluster and that the address is right", ce),
+			Message: fmt.Sprintf("%v: %s", ce, ce.verificationAdvice()),
 		}
-		if k.allRejected() {
-			return k.finalError(k.rejected[addr])
+		if e := k.sealedOr(k.rejected[addr]); k.allRejected() && !k.mayUnseal(e) {
+			return k.finalError(e)
 		}
 	}
 	overloaded := k.c.cfg.QueueTimeout > 0 && ce.suggestsOverload()
@@ -488,7 +471,7 @@ func (k *call) mayUnseal(e *Error) bool {
 
 // followLeaderHint takes the leader address from a response, and makes it the next address to try.
 func (k *call) followLeaderHint(text string) {
-	if parseName(text) == nil || !k.c.learnAddress(text) {
+	if !k.c.learnAddress(text) {
 		return
 	}
 	k.hint = text
@@ -527,12 +510,9 @@ func (k *call) markResponsive(addr string) {
 // allRejected reports whether no node is left to try: each is unreachable, or has returned an error
 // that a retry would only repeat.
 func (k *call) allRejected() bool {
-	for _, a := range k.candidates() {
-		if k.rejected[a] == nil && k.unreachable[a] == nil {
-			return false
-		}
-	}
-	return true
+	return !slices.ContainsFunc(k.candidates(), func(a string) bool {
+		return k.rejected[a] == nil && k.unreachable[a] == nil
+	})
 }
 
 func (k *call) log(ctx context.Context, addr, reason, code string) {

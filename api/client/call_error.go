@@ -60,13 +60,7 @@ func (k *call) giveUpError(cause error) error {
 			if barrier != nil {
 				e = barrier
 			}
-			for _, rejection := range k.rejected {
-				// If a node reported that it is sealed, that probably explains the missing leader,
-				// so return that node's error instead.
-				if rejection.Reason == hizov1.ReasonSealed {
-					e = rejection
-				}
-			}
+			e = k.sealedOr(e)
 		}
 		e.cause = errors.Join(cause, e.cause)
 		return e
@@ -76,6 +70,20 @@ func (k *call) giveUpError(cause error) error {
 		Message: fmt.Sprintf("no response in time after %d attempts (last: %v): try again, or allow more time",
 			k.attempts, k.last),
 	}
+}
+
+// sealedOr returns the error of a node that reported that it is sealed, or e if there is none. A
+// sealed node says more about the cluster than a missing leader, or a node that has not joined.
+func (k *call) sealedOr(e *Error) *Error {
+	if e.Reason == hizov1.ReasonSealed {
+		return e
+	}
+	for _, rejection := range k.rejected {
+		if rejection.Reason == hizov1.ReasonSealed {
+			return rejection
+		}
+	}
+	return e
 }
 
 // codeOf returns the gRPC status code for a context error.

@@ -40,20 +40,17 @@ func (c *Client) suspend(addr string) {
 		h = &health{}
 		c.health[addr] = h
 	}
-	d := maxSuspension
-	if h.fails < 6 {
-		d = min(d, minSuspension<<h.fails)
-	}
+	h.until = time.Now().Add(min(maxSuspension, minSuspension<<min(h.fails, 6)))
 	h.fails++
-	h.until = time.Now().Add(d)
 }
 
 func (c *Client) suspended(addr string) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	h := c.health[addr]
-	return h != nil && time.Now().Before(h.until)
+	return c.health[addr].suspendedAt(time.Now())
 }
+
+func (h *health) suspendedAt(now time.Time) bool { return h != nil && now.Before(h.until) }
 
 // markHealthy clears the recorded failures of a node that has responded, so that it is no longer
 // tried last.
@@ -113,7 +110,7 @@ func (c *Client) order(compare func(a, b string) int) []string {
 	}
 	now := time.Now()
 	suspended := func(a string) int {
-		if h := c.health[a]; h != nil && now.Before(h.until) {
+		if c.health[a].suspendedAt(now) {
 			return 1
 		}
 		return 0
@@ -224,32 +221,19 @@ func (c *Client) findOtherNode(ctx context.Context, n *conn) string {
 func (c *Client) probeOthers(n *conn, service string) string {
 	ctx, cancel := context.WithTimeout(context.Background(), c.cfg.SuspectAfter)
 	defer cancel()
-	asked := 0
-	found := make(chan string)
-	for _, other := range c.candidates() {
-		if other == n.addr {
-			continue
-		}
-		asked++
+	others := slices.DeleteFunc(c.candidates(), func(addr string) bool { return addr == n.addr })
+	found := make(chan string, len(others))
+	for _, other := range others {
 		go func() {
-			said := ""
-			if by, ok := c.checkHealth(ctx, other, service); ok && !by.same(n) {
-				said = other
+			if by, ok := c.checkHealth(ctx, other, service); !ok || by.same(n) {
+				other = ""
 			}
-			select {
-			case found <- said:
-			case <-ctx.Done():
-			}
+			found <- other
 		}()
 	}
-	for range asked {
-		select {
-		case other := <-found:
-			if other != "" {
-				return other
-			}
-		case <-ctx.Done():
-			return ""
+	for range others { // each check ends with ctx
+		if other := <-found; other != "" {
+			return other
 		}
 	}
 	return ""

@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/tls"
 	"errors"
+	"fmt"
 	"log/slog"
 	"net"
 	"slices"
@@ -23,7 +24,6 @@ const (
 	DefaultPatience       = 10 * time.Second
 	DefaultBackoffBase    = 25 * time.Millisecond
 	DefaultBackoffMax     = time.Second
-	DefaultResolveEvery   = 30 * time.Second
 	DefaultReturnEvery    = 10 * time.Second
 )
 
@@ -90,8 +90,6 @@ type Config struct {
 	Dial func(ctx context.Context, addr string) (net.Conn, error)
 	// Resolve replaces the system's resolver. It returns IP addresses.
 	Resolve func(ctx context.Context, host string) ([]string, error)
-	// ResolveEvery is how long a DNS result is cached while nothing fails.
-	ResolveEvery time.Duration
 	// ReturnEvery is how often a watch checks whether it can move back to its preferred node after
 	// a failover.
 	ReturnEvery time.Duration
@@ -122,15 +120,15 @@ type Client struct {
 
 // New returns a client, which connects on its first call. The caller closes it.
 //
-// It returns an *AddressError for an address that is not HOST:PORT. It also fails if cfg has no
-// address, or has neither a PinnedKey nor a valid PEM certificate in CA.
+// It fails if cfg has no address, an address that is not HOST:PORT, or neither a PinnedKey nor a
+// valid PEM certificate in CA.
 func New(cfg Config) (*Client, error) {
 	if len(cfg.Addrs) == 0 {
 		return nil, errors.New("no address of a node is known: give at least one as HOST:PORT")
 	}
 	for _, a := range cfg.Addrs {
 		if parseName(a) == nil {
-			return nil, &AddressError{Address: a}
+			return nil, fmt.Errorf("address %q is not of the form HOST:PORT", a)
 		}
 	}
 	conf, err := tlsConfig(cfg)
@@ -145,7 +143,6 @@ func New(cfg Config) (*Client, error) {
 	cfg.ConnectTimeout = orDefault(cfg.ConnectTimeout, DefaultConnectTimeout)
 	cfg.SuspectAfter = orDefault(cfg.SuspectAfter, DefaultSuspectAfter)
 	cfg.Patience = orDefault(cfg.Patience, DefaultPatience)
-	cfg.ResolveEvery = orDefault(cfg.ResolveEvery, DefaultResolveEvery)
 	cfg.ReturnEvery = orDefault(cfg.ReturnEvery, DefaultReturnEvery)
 	cfg.BackoffBase = orDefault(cfg.BackoffBase, DefaultBackoffBase)
 	cfg.BackoffMax = max(orDefault(cfg.BackoffMax, DefaultBackoffMax), cfg.BackoffBase)
@@ -175,6 +172,16 @@ func orDefault(d, otherwise time.Duration) time.Duration {
 	return d
 }
 
+// sleep waits for d, and reports false if ctx is done first.
+func sleep(ctx context.Context, d time.Duration) bool {
+	select {
+	case <-time.After(d):
+		return true
+	case <-ctx.Done():
+		return false
+	}
+}
+
 // Close closes all connections, so that running and later calls fail. It returns the joined errors
 // from closing the connections. Calling Close again returns nil.
 func (c *Client) Close() error {
@@ -198,7 +205,7 @@ func (c *Client) Addrs() []string { return slices.Clone(c.cfg.Addrs) }
 
 // Node returns a client with the same configuration that uses only addr (HOST:PORT) and does not
 // look for the leader. It is for calls about one node, such as Unseal and Status. The caller closes
-// it. It returns an *AddressError if addr is malformed.
+// it. It fails if addr is malformed.
 func (c *Client) Node(addr string) (*Client, error) {
 	cfg := c.cfg
 	cfg.Addrs = []string{addr}

@@ -381,6 +381,31 @@ func TestNodesThatUnsealEachOtherAreWaitedFor(t *testing.T) {
 	}
 }
 
+// After a restore, one node is sealed, and the others have no certificate from the CA yet.
+func TestUnjoinedNodeDoesNotHideSealedNode(t *testing.T) {
+	ca := newAuthority(t)
+	unjoined := newNode(t, newAuthority(t), ok)
+	sealed := newNode(t, ca, func(context.Context, int) error {
+		return rejection(codes.Unavailable, hizov1.ReasonSealed,
+			map[string]string{hizov1.InfoSealedBy: hizov1.SealedByCommand})
+	})
+	for _, nodes := range [][]*node{{sealed, unjoined}, {unjoined, sealed}} {
+		_, err := newClient(t, ca, nil, nodes...).Secrets().Put(t.Context(), &hizov1.PutRequest{})
+		if !client.IsReason(err, hizov1.ReasonSealed) {
+			t.Errorf("got %v", err)
+		}
+	}
+	cold := newNode(t, ca, func(_ context.Context, attempt int) error {
+		if attempt < 4 {
+			return rejection(codes.Unavailable, hizov1.ReasonSealed, nil)
+		}
+		return nil
+	})
+	if _, err := newClient(t, ca, nil, cold, unjoined).Secrets().Put(t.Context(), &hizov1.PutRequest{}); err != nil {
+		t.Errorf("did not wait for the node to unseal: %v", err)
+	}
+}
+
 func TestSealedLeaderIsTold(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ca := newAuthority(t)

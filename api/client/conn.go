@@ -1,9 +1,9 @@
 package client
 
 import (
+	"bytes"
 	"context"
 	"crypto/tls"
-	"crypto/x509"
 	"errors"
 	"fmt"
 	"net"
@@ -56,13 +56,20 @@ func (e *ConnectError) Unwrap() error { return e.Err }
 // failedVerification reports whether the node was reached but its TLS certificate or key was
 // rejected. A retry would fail in the same way.
 func (e *ConnectError) failedVerification() bool {
-	if _, ok := errors.AsType[*tls.CertificateVerificationError](e.Err); ok {
-		return true
+	_, rejected := errors.AsType[*tls.CertificateVerificationError](e.Err)
+	return rejected || errors.Is(e.Err, ErrPin)
+}
+
+// verificationAdvice says what to do after failedVerification. A node outside a cluster signs its
+// own certificate.
+func (e *ConnectError) verificationAdvice() string {
+	if v, ok := errors.AsType[*tls.CertificateVerificationError](e.Err); ok && len(v.UnverifiedCertificates) > 0 {
+		if c := v.UnverifiedCertificates[0]; bytes.Equal(c.RawIssuer, c.RawSubject) {
+			return "its certificate is self-signed, as on a node that is not initialized, " +
+				"or has not joined and been approved"
+		}
 	}
-	if _, ok := errors.AsType[x509.HostnameError](e.Err); ok {
-		return true
-	}
-	return errors.Is(e.Err, ErrPin)
+	return "check that --cacert is the CA of this cluster and that the address is right"
 }
 
 // keepalivePeriod is the interval of gRPC keepalive pings. It must not be shorter than the servers'

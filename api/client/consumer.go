@@ -49,9 +49,6 @@ func (c *Client) Consumer(cfg ConsumerConfig) *Consumer {
 	return k
 }
 
-// ID returns the id of this process in the list of consumers.
-func (k *Consumer) ID() string { return k.id }
-
 // Use reports the secret versions that this process now uses, keyed by "VAULT/PATH". Each call
 // replaces the previous report, and an empty map is equivalent to Leave. Version 0 means that the
 // process has not received the secret yet. A nil error means that the cluster has committed the
@@ -140,21 +137,14 @@ func (k *Consumer) Run(ctx context.Context) error {
 				k.id, "error", err)
 		}
 	}()
-	for {
-		// Add jitter, so that consumers that started together do not send their heartbeats
-		// together.
-		timer := time.NewTimer(k.ttl/4 + rand.N(k.ttl/12))
-		select {
-		case <-timer.C:
-		case <-ctx.Done():
-			timer.Stop()
-			return context.Cause(ctx)
-		}
+	// Add jitter, so that consumers that started together do not send their heartbeats together.
+	for sleep(ctx, k.ttl/4+rand.N(k.ttl/12)) {
 		if err := k.sendHeartbeat(ctx); err != nil && ctx.Err() == nil {
 			k.c.cfg.Logger.LogAttrs(ctx, slog.LevelWarn, "a heartbeat failed, the next one follows",
 				slog.String("consumer", k.id), slog.Any("error", err))
 		}
 	}
+	return context.Cause(ctx)
 }
 
 func (k *Consumer) sendHeartbeat(ctx context.Context) error {

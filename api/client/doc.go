@@ -53,7 +53,7 @@
 // # Addresses
 //
 // An address may be a DNS name, and the client uses all nodes that it resolves to. So one name for
-// the whole cluster is enough. The client resolves names again every Config.ResolveEvery, and
+// the whole cluster is enough. The client resolves names again every 30 seconds, and
 // immediately if no node responds. It also learns the addresses of leaders from responses. A node
 // that has failed is tried last for the next 0.25 to 10 seconds.
 //

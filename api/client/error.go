@@ -78,14 +78,6 @@ func (e *UnknownOutcomeError) GRPCStatus() *status.Status {
 	return status.New(codes.Unknown, e.Error())
 }
 
-// AddressError means that an address is not HOST:PORT.
-type AddressError struct{ Address string }
-
-// Error quotes the address.
-func (e *AddressError) Error() string {
-	return fmt.Sprintf("address %q is not of the form HOST:PORT", e.Address)
-}
-
 // retryAction says how a call continues after a failed attempt.
 type retryAction uint8
 

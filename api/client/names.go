@@ -26,6 +26,7 @@ type name struct {
 const (
 	maxLearned    = 16               // maximum number of leader addresses learned from responses
 	maxAddrs      = 64               // maximum number of IP addresses per DNS name
+	resolveEvery  = 30 * time.Second // how long a DNS result is cached while nothing fails
 	lookupTimeout = 12 * time.Second // timeout of one DNS lookup; a resolver may wait 5 s for each dead server
 	lookupWait    = 2 * time.Second  // how long a call waits for a lookup if it has addresses to retry
 	lookupAgain   = time.Second      // minimum time between two lookups while all nodes are failing
@@ -97,7 +98,7 @@ func (c *Client) refresh(failing bool) (wait bool) {
 	}
 	now := time.Now()
 	for _, n := range c.names {
-		good := c.cfg.ResolveEvery
+		good := resolveEvery
 		if len(n.addrs) == 0 {
 			good = lookupFailed
 		}

@@ -106,18 +106,13 @@ func (k *call) awaitTurn(ctx context.Context) bool {
 	return ctx.Err() == nil
 }
 
-// wasClosed reports whether the node accepted the connection and then closed it, as it does when its
-// queue is full.
-func (e *ConnectError) wasClosed() bool {
-	op, ok := errors.AsType[*net.OpError](e.Err)
-	return errors.Is(e.Err, io.EOF) || ok && !op.Timeout() && (op.Op == "read" || op.Op == "write")
-}
-
-// suggestsOverload reports whether a connection timed out or was closed by the node. During a burst
-// of connections, these errors may mean that the node or this machine is overloaded, rather than
-// that the node is down.
+// suggestsOverload reports whether a connection timed out, or was accepted and then closed, as a node
+// does when its queue is full. During a burst of connections, these errors may mean that the node or
+// this machine is overloaded, rather than that the node is down.
 func (e *ConnectError) suggestsOverload() bool {
-	return e.wasClosed() || errors.Is(e.Err, errSlow) || os.IsTimeout(e.Err)
+	op, ok := errors.AsType[*net.OpError](e.Err)
+	closed := errors.Is(e.Err, io.EOF) || ok && !op.Timeout() && (op.Op == "read" || op.Op == "write")
+	return closed || errors.Is(e.Err, errSlow) || os.IsTimeout(e.Err)
 }
 
 // maxExcuses is how many consecutive timeouts the client may blame on CPU starvation of its own

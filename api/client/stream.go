@@ -162,7 +162,7 @@ func (s *stream) try(limit context.Context) (sent bool, err error) {
 func (s *stream) recordNode() {
 	s.call.markResponsive(s.call.current)
 	if s.call.affinity != nil {
-		s.call.affinity.set(s.call.current)
+		s.call.affinity.at = s.call.current
 	} else {
 		s.c.setLeader(s.call.current)
 	}

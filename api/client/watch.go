@@ -158,7 +158,7 @@ func (w *watcher) run(ctx context.Context) error {
 		case IsDenial(err):
 			w.denial, k.round = err, 0
 		case received && IsReason(err, hizov1.ReasonBehind):
-			w.c.suspend(w.affinity.where()) // so that the next stream tries the other nodes first
+			w.c.suspend(w.affinity.at) // so that the next stream tries the other nodes first
 		}
 		if w.cfg.Retry != nil {
 			w.cfg.Retry(err)
@@ -215,7 +215,8 @@ func (w *watcher) stream(ctx context.Context) (received bool, err error) {
 			if w.affinity.rejected {
 				every, w.affinity.rejected = 30*every, false
 			}
-			monitor.Go(func() { w.c.awaitPreferredNode(ctx, w.affinity, every, leave) })
+			now := *w.affinity
+			monitor.Go(func() { w.c.awaitPreferredNode(ctx, now, every, leave) })
 		}
 		for _, change := range changes(m, w.req.GetCursor()) {
 			if !w.yield(change, nil) {

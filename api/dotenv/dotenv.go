@@ -109,7 +109,7 @@ func Parse(text string, env map[string]string, resolve func(Variable) (string, e
 		resolve = func(v Variable) (string, error) { return v.Value, v.Err }
 	}
 	p := &parser{
-		line: 1, env: env, set: map[string]string{}, inherits: map[string]bool{}, places: map[warning][]string{},
+		line: 1, env: env, set: map[string]string{}, inherits: map[string]bool{}, places: map[warning][]place{},
 	}
 	if strings.HasPrefix(text, "\ufeff") || strings.Contains(text, "\r") {
 		p.file.Warnings = []string{string(warnWindows)}
@@ -140,7 +140,7 @@ func Parse(text string, env map[string]string, resolve func(Variable) (string, e
 		}
 	}
 	for _, w := range p.warned {
-		p.file.Warnings = append(p.file.Warnings, strings.Join(p.places[w], ", ")+": "+string(w))
+		p.file.Warnings = append(p.file.Warnings, describe(p.places[w])+": "+string(w))
 	}
 	return p.file, nil
 }
@@ -196,28 +196,47 @@ type parser struct {
 	inherits map[string]bool   // Variable.Inherits of the lines so far
 	file     File
 	warned   []warning
-	places   map[warning][]string
+	places   map[warning][]place
 
 	v              Variable // the assignment that is being read
 	value, literal []byte   // v.Value and v.Literal so far
+	missing        string   // a variable that v requires, and that is not set
 	expanded       int      // size of all values so far, in bytes
 }
 
-// warn records a warning for the current line. Each warning lists up to five lines.
+// place is a line that a warning is about, and the line's variable, if any.
+type place struct {
+	line int
+	name string
+}
+
+const maxPlaces = 5 // that one warning lists
+
+// warn records a warning for the current line. It formats nothing, because a line can have a long
+// name and cause a call for each of its bytes.
 func (p *parser) warn(w warning) {
-	place, places := fmt.Sprintf("line %d", p.v.Line), p.places[w]
-	if p.v.Name != "" {
-		place += " (" + p.v.Name + ")"
-	}
-	switch {
-	case len(places) == 0:
+	here, places := place{p.v.Line, p.v.Name}, p.places[w]
+	if len(places) == 0 {
 		p.warned = append(p.warned, w)
-	case len(places) > 5 || slices.Contains(places, place):
-		return
-	case len(places) == 5:
-		place = "and more"
 	}
-	p.places[w] = append(places, place)
+	if len(places) <= maxPlaces && !slices.Contains(places, here) {
+		p.places[w] = append(places, here)
+	}
+}
+
+func describe(places []place) string {
+	var list []string
+	for i, at := range places {
+		switch {
+		case i == maxPlaces:
+			list = append(list, "and more")
+		case at.name == "":
+			list = append(list, fmt.Sprint("line ", at.line))
+		default:
+			list = append(list, fmt.Sprintf("line %d (%s)", at.line, at.name))
+		}
+	}
+	return strings.Join(list, ", ")
 }
 
 // offset returns the number of bytes that were consumed.
@@ -295,7 +314,7 @@ func (p *parser) statement() string {
 	if before != "" || after != "" && p.text != "" && p.text[0] != '\n' {
 		p.warn(warnSpace)
 	}
-	p.value, p.literal = nil, nil
+	p.value, p.literal, p.missing = nil, nil, ""
 	p.v.Start, p.v.End = p.offset(), p.offset()
 	var reason string
 	switch {
@@ -307,6 +326,9 @@ func (p *parser) statement() string {
 		reason = p.unquoted(exported)
 	}
 	p.v.Value, p.v.Literal = string(p.value), string(p.literal)
+	if p.missing != "" {
+		p.v.Err = fmt.Errorf("%s requires the variable %s: set it", name, p.missing)
+	}
 	return reason
 }
 

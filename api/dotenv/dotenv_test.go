@@ -3,6 +3,7 @@ package dotenv_test
 import (
 	"errors"
 	"os/exec"
+	"runtime"
 	"slices"
 	"strings"
 	"testing"
@@ -77,6 +78,20 @@ func TestParseErrorsNameTheLineAndNotTheText(t *testing.T) {
 		}
 		if err != nil && strings.Contains(err.Error(), "hunter2") {
 			t.Errorf("%s: the error repeats the file: %v", c.name, err)
+		}
+	}
+}
+
+// A message names its variable, so one message per occurrence would take quadratic time.
+func TestLongNameIsNotCopiedForEachMistake(t *testing.T) {
+	for _, mistake := range []string{"`", "${X?}"} {
+		file := strings.Repeat("A", 4000) + `="` + strings.Repeat(mistake, 4000) + `"`
+		var before, after runtime.MemStats
+		runtime.ReadMemStats(&before)
+		_, _ = dotenv.Parse(file, nil, nil)
+		runtime.ReadMemStats(&after)
+		if took := after.TotalAlloc - before.TotalAlloc; took > 1<<20 {
+			t.Errorf("%s: parsing %d bytes has allocated %d", mistake, len(file), took)
 		}
 	}
 }

@@ -132,7 +132,7 @@ func (p *parser) braced(s string, quoted bool, depth int) (n int, reason string)
 	case operator == '-' && !present, operator == '+' && present:
 		return n, p.expand(word, quoted, depth+1)
 	case operator == '?' && !present:
-		p.v.Err = fmt.Errorf("%s requires the variable %s: set it", p.v.Name, name)
+		p.missing = name
 	case operator == '}' && !set:
 		p.warn(warnUnset) // without the name, which may be part of a password
 	default:

@@ -27,6 +27,12 @@ func continuationOf(v View, token [32]byte, request proto.Message) ([]byte, erro
 	return v.Keys.Fingerprint(v.Generation(keyring.Fingerprint), domain, slices.Concat(token[:], body))
 }
 
+// isContinuation reports whether mac is the caller's continuation for the request.
+func (a *Attempt) isContinuation(request proto.Message, mac []byte) (bool, error) {
+	want, err := continuationOf(a.View, a.Caller.TokenHash, request)
+	return err == nil && hmac.Equal(want, mac), err
+}
+
 // Continue is like Do, for one page of a paginated query. The `continuation` argument is the MAC
 // from Result.Continuation. If the MAC is valid, the query has already been audited, so only a
 // denial is audited. Otherwise the page is audited as a new query.
@@ -34,9 +40,8 @@ func continuationOf(v View, token [32]byte, request proto.Message) ([]byte, erro
 // Continue overwrites c.Prepare. Call Recheck before returning the page. Do not use Continue for
 // calls that return secret values.
 func (g *Gate) Continue(ctx context.Context, c Call, request proto.Message, continuation []byte) (*Result, error) {
-	c.Prepare = func(a *Attempt) error {
-		want, err := continuationOf(a.View, a.Caller.TokenHash, request)
-		c.AuditDenialsOnly = err == nil && hmac.Equal(want, continuation)
+	c.Prepare = func(a *Attempt) (err error) {
+		c.AuditDenialsOnly, err = a.isContinuation(request, continuation)
 		return err
 	}
 	res, err := g.Do(ctx, &c)
@@ -70,9 +75,8 @@ func ReadPage[T any](
 		return Read(ctx, g, c, collect)
 	}
 	page := *c
-	page.Prepare = func(a *Attempt) error {
-		want, err := continuationOf(a.View, a.Caller.TokenHash, requestAfter(req, req.GetAfter()))
-		page.AuditDenialsOnly = err == nil && hmac.Equal(want, req.GetContinuation())
+	page.Prepare = func(a *Attempt) (err error) {
+		page.AuditDenialsOnly, err = a.isContinuation(requestAfter(req, req.GetAfter()), req.GetContinuation())
 		if err != nil || c.Prepare == nil {
 			return err
 		}

@@ -54,7 +54,6 @@ type policies struct {
 	set   *policy.Set
 	index uint64
 	err   error
-	known bool
 
 	// `verdicts` caches the decisions of the current policy set. An entry becomes stale when an
 	// object that it depends on changes. The state machine rejects commands based on stale entries.
@@ -84,28 +83,41 @@ func (p *policies) get(v View) (*policy.Set, uint64, error) {
 	index := v.Store.Index(fsm.ObjPolicies)
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.known && p.index == index && !errors.Is(p.err, errTransient) {
+	if p.index == index && (p.set != nil || errors.Is(p.err, errCompile)) {
 		return p.set, p.index, p.err
 	}
-	p.known, p.index = true, index
+	p.index = index
 	p.verdicts.clear()
 	p.set, p.err = v.compilePolicies()
 	return p.set, p.index, p.err
 }
 
-// errTransient marks an error that may go away without a policy change.
-var errTransient = errors.New("policies could not be read now")
+// errCompile marks an error that lasts until the policies change.
+var errCompile = errors.New("the policies do not compile")
 
 func (v View) compilePolicies() (*policy.Set, error) {
 	stored := v.Store.Policies()
 	sources := make([]policy.Source, 0, len(stored))
 	for _, p := range stored {
 		if err := v.VerifyMAC(p, p.MAC, fsm.ObjPolicy(p.Name)); err != nil {
-			return nil, fmt.Errorf("policy %s: %w: %w", p.Name, errTransient, err)
+			return nil, fmt.Errorf("policy %s: %w", p.Name, err)
 		}
 		sources = append(sources, policy.Source{Name: p.Name, Text: p.Text})
 	}
-	return policy.Compile(sources)
+	set, err := policy.Compile(sources)
+	if err == nil {
+		return set, nil
+	}
+	// The cause may quote the policy, so it goes only to the log.
+	what := "the set of stored policies"
+	if e, ok := errors.AsType[*policy.TextError](err); ok {
+		what = "the stored policy " + e.Policy
+	}
+	return nil, &apierror.Error{
+		Reason: hizov1.ReasonInternal, Cause: fmt.Errorf("%w: %w", errCompile, err),
+		Message: what + " does not compile, so no secret can be used: a SecurityEngineer repairs it with " +
+			"`hizo policy put` or `hizo policy delete`",
+	}
 }
 
 // authorize evaluates the policies for every entry of a.Subjects. It stores the objects that the
@@ -170,7 +182,10 @@ func (g *Gate) decide(a *Attempt, t *Subject) (*verdict, error) {
 		}
 	}
 	set, index, err := g.policies.get(a.View)
-	if err != nil {
+	if errors.Is(err, errCompile) && !t.Action.IsCustomizable() {
+		// Custom policies never apply to this action, and administrators need it for the repair.
+		set = policy.ShippedOnly()
+	} else if err != nil {
 		return nil, err
 	}
 	decision := set.Decide(q)

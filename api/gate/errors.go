@@ -2,9 +2,11 @@ package gate
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/hizo/hizo/api/apierror"
+	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/policy"
 	"github.com/hizo/hizo/fsm"
 )
@@ -48,7 +50,7 @@ func describeAction(action policy.Action, object string) string {
 // resource in the call.
 func nameObject(err error, c *Call, subjects []Subject, store *fsm.Store) error {
 	if !apierror.LacksObject(err) {
-		return err
+		return nameDeleted(err, subjects, store)
 	}
 	if c.Object != "" {
 		return apierror.WithObject(err, c.Object)
@@ -69,6 +71,31 @@ func nameObject(err error, c *Call, subjects []Subject, store *fsm.Store) error 
 		objects = append(objects, describeObject(t))
 	}
 	return apierror.WithObject(err, strings.Join(objects, " or "))
+}
+
+// nameDeleted completes a DELETED error that has no message, if one of the call's secrets has a
+// deleted current version. Other errors are returned unchanged.
+func nameDeleted(err error, subjects []Subject, store *fsm.Store) error {
+	e := apierror.From(err)
+	if e == nil || e.Reason != hizov1.ReasonDeleted || e.Message != "" {
+		return err
+	}
+	for _, t := range subjects {
+		if t.Resource.Kind() != "secret" {
+			continue
+		}
+		vault, path, _ := strings.Cut(t.Name, "/")
+		head, _ := store.Secret(vault, path)
+		if slices.ContainsFunc(store.Versions(vault, path), func(v fsm.Version) bool {
+			return v.Number == head.Current && v.Deleted != 0 && v.Stage != fsm.StageDestroyed
+		}) {
+			named := *e
+			named.Message = fmt.Sprintf(
+				"the current version of %s is deleted: restore it with `hizo secret undelete %[1]s`", t.Name)
+			return &named
+		}
+	}
+	return err
 }
 
 // describeObject returns the kind and name of the resource in t, for an error message. For a

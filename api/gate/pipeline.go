@@ -217,10 +217,10 @@ func (run *Run) hint(t *Subject) string {
 	case person:
 		return fmt.Sprintf("this user is not allowed to run the pipeline %s: ask a SecurityEngineer for `hizo pipeline allow %[1]s %s`", run.named, run.who)
 	case run.named != "":
-		return fmt.Sprintf("this workload does not run a pipeline %s: ask a SecurityEngineer for `hizo pipeline identity add %[1]s %s`", run.named, run.who.Name)
+		return fmt.Sprintf("this workload does not run a pipeline %s: ask a SecurityEngineer for `hizo pipeline allow %[1]s %s`", run.named, run.who)
 	case t.Action == policy.Open:
-		return fmt.Sprintf("%s runs no pipeline: ask a SecurityEngineer for `hizo pipeline identity add %s/NAME %s`",
-			run.who, run.who.Vault(), run.who.Name)
+		return fmt.Sprintf("%s runs no pipeline: ask a SecurityEngineer for `hizo pipeline allow %s/NAME %[1]s`",
+			run.who, run.who.Vault())
 	}
 	return ""
 }

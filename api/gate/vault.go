@@ -292,5 +292,8 @@ func (a *Attempt) scopeHint(t *Subject) string {
 	if !t.Action.HasVaultScope() {
 		return "; the role must be cluster-wide: " + roles + " do not count here"
 	}
+	if (t.Action == policy.RoleGrant || t.Action == policy.RoleRevoke) && t.Resource.Vault() == "" {
+		return "; " + roles + " do not count here: for a role in one vault, add --vault"
+	}
 	return "; " + roles + " do not count here"
 }

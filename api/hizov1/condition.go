@@ -58,6 +58,7 @@ const (
 	SecretUnused             Condition = "secret.unused"
 	VaultQuotaReached        Condition = "vault.quota-reached"
 	KeySharesUnconfirmed     Condition = "key.shares-unconfirmed"
+	KeySharesReplaced        Condition = "key.shares-replaced"
 	KeyRotationStuck         Condition = "key.rotation-stuck"
 	BackupNotConfigured      Condition = "backup.not-configured"
 	BackupFailing            Condition = "backup.failing"

@@ -605,7 +605,8 @@ type GetOverviewResponse_Item struct {
 	// rotation.failing, rotation.dry-run-failed, rotation.paused, rotation.overdue,
 	// rotation.blocked, rotation.not-ready, lease.role-failing, lease.revocation-failing,
 	// lease.irrevocable, pipeline.variable-expiring, pipeline.not-ready, vault.quota-reached,
-	// key.shares-unconfirmed, key.rotation-stuck, backup.not-configured, backup.failing,
+	// key.shares-unconfirmed, key.shares-replaced,
+	// key.rotation-stuck, backup.not-configured, backup.failing,
 	// backup.overdue, sink.failing, sink.lagging, sink.change-pending, checkpoint.stalled,
 	// issuer.unreachable, access.one-engineer, access.break-glass, denials.burst,
 	// secret.expired, secret.old, secret.expiring, secret.unused.

@@ -30,6 +30,7 @@ var httpServers = map[string]string{
 	"api/proxy/http.go":                         "proxyRoutes",
 	"api/web/internal/frame/frame.go":           "api/web/team_test.go",
 	"api/vaultapi/vaultapi.go":                  "api/vaultapi/team_test.go",
+	"cmd/hizo/internal/agent/listener.go":       "cmd/hizo/internal/agent/team_linux_test.go",
 	"cmd/hizo/internal/agent/run.go":            "cmd/hizo/testdata/cluster/socket-vaults.txt",
 	"cmd/hizo/internal/agent/socket.go":         "cmd/hizo/internal/agent/team_linux_test.go",
 	"cmd/hizo/internal/agent/socket_secrets.go": "cmd/hizo/internal/agent/team_linux_test.go",

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"math"
 	"regexp"
+	"slices"
 	"strings"
 )
 
@@ -40,6 +41,22 @@ func HasReference(s string) bool {
 	return strings.Contains(s, Scheme) || strings.Contains(s, LeaseScheme) || strings.Contains(s, ConnectScheme)
 }
 
+// HasMistypedReference reports whether s contains a text that resembles a reference but is none, such
+// as hizo:/ml/db#password. The text may be intended, so callers only warn.
+func HasMistypedReference(s string) bool {
+	return slices.ContainsFunc(almostReference.FindAllStringSubmatch(s, -1), func(m []string) bool {
+		return m[1] == "" && !HasReference(m[0])
+	})
+}
+
+// almostReference matches any spelling of a scheme. The first group marks a call of an OmegaConf
+// resolver. A volume such as hizo:/var/lib/hizo does not match, because it names no field.
+var almostReference = regexp.MustCompile(
+	`(?i)(\$\{)?hizo([\w-]*://|[-_]?connect:/|([-_]?lease)?(:/*|//)[\w.-]+/[\w./-]+#)\w`)
+
+// almostBraced matches the start of a reference in braces, in any spelling.
+var almostBraced = regexp.MustCompile(`(?i)\{hizo[\w-]*(:/|//|:[\w.-]+/)`)
+
 // IsComposition reports whether s contains a reference but does not start with one. It does not
 // validate s.
 func IsComposition(s string) bool { return HasReference(s) && !beginsAsReference(s) }
@@ -73,7 +90,8 @@ func ParseComposition(s string) (Composition, error) {
 		return Composition{}, errComposedEncrypted
 	}
 	outline := func(s string) string { return braced.ReplaceAllLiteralString(s, "x") }
-	if HasReference(outline(s)) || !HasReference(s) || strings.Contains(s, "${hizo") {
+	if rest := outline(s); HasReference(rest) || almostBraced.MatchString(rest) || !HasReference(s) ||
+		strings.Contains(s, "${hizo") {
 		return Composition{}, errUnresolved
 	}
 	c := Composition{Text: s}

@@ -46,7 +46,7 @@ func TestValuesAreQuotedForTheirContext(t *testing.T) {
 func TestUnresolvedReferencesAreRejected(t *testing.T) {
 	for _, text := range []string{
 		"hizo://ml/db#f", "<", "$<>", "<|base32>", "{hizo://ml/db}", "<> hizo-lease://ml/r#username", "<@4294967296>",
-		strings.Repeat("<>", 65),
+		strings.Repeat("<>", 65), "<>{hizo:/ml/db#f}", "<>{HIZO://ml/db#f}", "<>{hizo_lease://ml/r#username}",
 	} {
 		if _, err := fill("hunter2 "+text, "v"); !errors.Is(err, name.ErrNotCanonical) ||
 			strings.Contains(err.Error(), "hunter2") {

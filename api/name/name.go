@@ -82,7 +82,7 @@ func Lease(s string) (string, error) { return label("lease role", s, MaxLease, "
 
 // label validates a short ASCII name, such as a vault name. The name must begin and end with a–z or
 // 0–9. In between, it may also contain punctuation: '-', '_', '.' and the characters in `extra`.
-// Two punctuation characters in a row are not allowed.
+// Two dots in a row are not allowed.
 func label(what, s string, most int, extra string) (string, error) {
 	reject := func(format string, args ...any) (string, error) {
 		return "", &Error{What: what, Input: s, Reason: fmt.Sprintf(format, args...)}
@@ -152,17 +152,25 @@ func Binding(s string) (string, error) { return inVault("binding", s, MaxPolicy)
 
 // inVault validates the name VAULT/NAME of an object that belongs to a vault.
 func inVault(what, s string, most int) (string, error) {
-	vault, rest, ok := strings.Cut(s, "/")
-	if !ok {
-		return "", &Error{What: what, Input: s, Reason: "must be VAULT/NAME"}
-	}
-	if _, err := Vault(vault); err != nil {
-		return "", err
-	}
-	if _, err := label(what+" name", rest, most, ""); err != nil {
+	if _, _, err := cutVault(what, s, most); err != nil {
 		return "", err
 	}
 	return s, nil
+}
+
+// cutVault is like inVault, but returns the two parts. Both are empty after an error.
+func cutVault(what, s string, most int) (vault, rest string, err error) {
+	vault, rest, ok := strings.Cut(s, "/")
+	if !ok {
+		return "", "", &Error{What: what, Input: s, Reason: "must be VAULT/NAME"}
+	}
+	if _, err := Vault(vault); err != nil {
+		return "", "", err
+	}
+	if _, err := label(what+" name", rest, most, ""); err != nil {
+		return "", "", err
+	}
+	return vault, rest, nil
 }
 
 // VaultOf returns the vault of a name of the form VAULT/NAME.

@@ -21,17 +21,8 @@ func (p PipelineName) String() string { return p.Vault + "/" + p.Name }
 
 // ParsePipeline parses "VAULT/NAME".
 func ParsePipeline(s string) (PipelineName, error) {
-	vault, pipeline, ok := strings.Cut(s, "/")
-	if !ok {
-		return PipelineName{}, &Error{What: "pipeline", Input: s, Reason: "must be VAULT/NAME"}
-	}
-	if _, err := Vault(vault); err != nil {
-		return PipelineName{}, err
-	}
-	if _, err := Pipeline(pipeline); err != nil {
-		return PipelineName{}, err
-	}
-	return PipelineName{Vault: vault, Name: pipeline}, nil
+	vault, pipeline, err := cutVault("pipeline", s, MaxPipeline)
+	return PipelineName{vault, pipeline}, err
 }
 
 // Variable checks the name of an environment variable. The name is case-sensitive, consists of
@@ -56,20 +47,35 @@ func Variable(s string) (string, error) {
 	return s, nil
 }
 
-// ReservedVariable reports whether setting the environment variable s could let an attacker take
-// over a job. Such variables control which code the job runs or which files it reads, or they
-// configure Hizo itself. A pipeline may set them only if that is explicitly allowed.
+// reservedVariables lists the best-known variables that control which code a job runs, or where Hizo
+// logs in. NAME* is a prefix, and matches in any case, as npm's variables do. Settings and credentials
+// that projects commonly keep in .env files, such as PYTHONUNBUFFERED, XDG_CACHE_HOME and
+// PIP_INDEX_URL, are left out on purpose. A test keeps the copy in the Python package equal.
+const reservedVariables = `
+PATH HOME SHELL IFS ENV BASH_* BASHOPTS SHELLOPTS PS4 PROMPT_COMMAND ZDOTDIR
+LD_* LC_* DYLD_* GCONV_PATH OPENSSL_CONF OPENSSL_ENGINES OPENSSL_MODULES
+BROWSER EDITOR VISUAL PAGER MANPAGER LESSOPEN LESSCLOSE SSH_ASKPASS SUDO_ASKPASS
+PATHEXT COMSPEC SYSTEMROOT WINDIR PSMODULEPATH USERPROFILE APPDATA LOCALAPPDATA XDG_CONFIG_*
+PYTHONPATH PYTHONSTARTUP PYTHONHOME PYTHONUSERBASE PYTHONPLATLIBDIR PYTHONPYCACHEPREFIX PYTHONEXECUTABLE
+PYTHONWARNINGS PYTHONBREAKPOINT PYTHONINSPECT PYTHON_PRESITE __PYVENV_LAUNCHER__
+PIP_CONFIG_FILE PIP_PYTHON PIP_REQUIREMENT PIP_CONSTRAINT PIP_EDITABLE UV_CONFIG_FILE
+NODE_OPTIONS NODE_PATH NPM_CONFIG_* PERL5* PERLLIB RUBYOPT RUBYLIB LUA_INIT* R_PROFILE* R_ENVIRON*
+JAVA_TOOL_OPTIONS JDK_JAVA_OPTIONS _JAVA_OPTIONS CLASSPATH
+GIT_CONFIG* GIT_DIR GIT_COMMON_DIR GIT_TEMPLATE_DIR GIT_EXEC_PATH GIT_ALLOW_PROTOCOL GIT_PYTHON_GIT_EXECUTABLE
+GIT_INDEX_FILE GIT_OBJECT_DIRECTORY GIT_SHALLOW_FILE GIT_WORK_TREE GIT_TRACE*
+GIT_SSH GIT_SSH_COMMAND GIT_PROXY_COMMAND GIT_ASKPASS GIT_EDITOR GIT_SEQUENCE_EDITOR GIT_PAGER GIT_EXTERNAL_DIFF
+HIZO_* ACTIONS_ID_TOKEN_REQUEST_URL SPIFFE_ENDPOINT_SOCKET GCE_METADATA_HOST
+AWS_CONFIG_FILE AWS_SHARED_CREDENTIALS_FILE AWS_CONTAINER_CREDENTIALS_*
+IDENTITY_ENDPOINT MSI_ENDPOINT AZURE_POD_IDENTITY_AUTHORITY_HOST
+`
+
+// ReservedVariable reports whether setting the environment variable s is a known way to take over a
+// job. A pipeline or a file may set such a variable only if that is explicitly allowed. No list of
+// names is complete, so false does not mean that s is harmless.
 func ReservedVariable(s string) bool {
-	switch s {
-	case "PATH", "HOME", "SHELL", "IFS", "ENV", "BASH_ENV", "PROMPT_COMMAND", "GCONV_PATH",
-		"PYTHONPATH", "PYTHONSTARTUP", "PYTHONHOME", "PYTHONUSERBASE", "NODE_OPTIONS", "NODE_PATH",
-		"PERL5LIB", "PERLLIB", "PERL5OPT", "PERL5DB", "RUBYOPT", "RUBYLIB", "LUA_INIT",
-		"JAVA_TOOL_OPTIONS", "JDK_JAVA_OPTIONS", "_JAVA_OPTIONS", "CLASSPATH",
-		"GIT_SSH", "GIT_SSH_COMMAND", "GIT_EXEC_PATH", "GIT_CONFIG_COUNT", "GIT_CONFIG_GLOBAL":
-		return true
-	}
-	for _, prefix := range []string{"LD_", "LC_", "DYLD_", "HIZO_"} {
-		if strings.HasPrefix(s, prefix) {
+	upper := strings.ToUpper(s)
+	for entry := range strings.FieldsSeq(reservedVariables) {
+		if prefix, ok := strings.CutSuffix(entry, "*"); s == entry || ok && strings.HasPrefix(upper, prefix) {
 			return true
 		}
 	}

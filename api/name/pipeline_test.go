@@ -2,6 +2,7 @@ package name
 
 import (
 	"errors"
+	"os"
 	"strings"
 	"testing"
 )
@@ -37,9 +38,23 @@ func TestVariables(t *testing.T) {
 		"HIZO_TOKEN":    true,
 		"_JAVA_OPTIONS": true, "GIT_SSH": true, "GIT_COMMIT": false, "PYTHONUNBUFFERED": false,
 		"PGPASSWORD": false, "LDAP_PASSWORD": false, "MY_PATH": false, "path": false,
+		"PYTHONWARNINGS": true, "BROWSER": true, "GIT_CONFIG_PARAMETERS": true, "Npm_Config_Git": true,
+		"XDG_CONFIG_HOME": true, "MSI_ENDPOINT": true, "COMSPEC": true, "GIT_INDEX_FILE": true, "GIT_TRACE2": true,
+		"PYTHONHASHSEED": false, "PYTHON_VERSION": false, "GIT_TOKEN": false, "XDG_CACHE_HOME": false,
+		"PIP_INDEX_URL": false, "HF_HOME": false, "AWS_ENDPOINT_URL": false, "": false,
 	} {
 		if got := ReservedVariable(n); got != want {
 			t.Errorf("%s is reserved: %v", n, got)
 		}
+	}
+}
+
+func TestPythonReservesTheSameVariables(t *testing.T) {
+	source, err := os.ReadFile("../python/src/hizo/_reserved.py")
+	if err != nil {
+		t.Fatal(err)
+	}
+	if !strings.Contains(string(source), `_NAMES = """`+reservedVariables+`"""`) {
+		t.Error("copy reservedVariables to _NAMES in _reserved.py")
 	}
 }

@@ -3,16 +3,29 @@ package name
 import (
 	"regexp"
 	"strings"
+	"unicode"
 )
 
-var plainWord = regexp.MustCompile(`^[\w@/.-]+$`)
+var plainWord = regexp.MustCompile(`^[\w@%+:,./-][\w@%+=:,./-]*$`)
 
-// ShellWord quotes a principal name for use in a shell command that a user will copy and paste.
-// Quoting prevents shell injection: a group name can contain any printable character, and any team
-// lead can choose it.
+// shellQuotes escapes text for use inside single quotes. Backslashes are escaped too, because the
+// fish shell interprets them even inside single quotes.
+var shellQuotes = strings.NewReplacer(`'`, `'\''`, `\`, `'\\'`)
+
+// replaceInvisible maps a non-printing character to U+FFFD. Shell quoting is not enough for such
+// characters, because a terminal treats a pasted control character as a keystroke.
+func replaceInvisible(c rune) rune {
+	if !unicode.IsGraphic(c) && c != '\n' {
+		return unicode.ReplacementChar
+	}
+	return c
+}
+
+// ShellWord quotes untrusted text, such as a group name, for a command that a user will paste into
+// a POSIX shell or fish. It replaces invisible characters.
 func ShellWord(s string) string {
 	if plainWord.MatchString(s) {
 		return s
 	}
-	return "'" + strings.ReplaceAll(s, "'", `'\''`) + "'"
+	return "'" + shellQuotes.Replace(strings.Map(replaceInvisible, s)) + "'"
 }

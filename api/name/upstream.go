@@ -20,17 +20,8 @@ func (u Upstream) String() string { return u.Vault + "/" + u.Name }
 
 // ParseUpstream parses "VAULT/NAME".
 func ParseUpstream(s string) (Upstream, error) {
-	vault, upstream, ok := strings.Cut(s, "/")
-	if !ok {
-		return Upstream{}, &Error{What: "upstream", Input: s, Reason: "must be VAULT/NAME"}
-	}
-	if _, err := Vault(vault); err != nil {
-		return Upstream{}, err
-	}
-	if _, err := label("upstream name", upstream, MaxUpstream, ""); err != nil {
-		return Upstream{}, err
-	}
-	return Upstream{Vault: vault, Name: upstream}, nil
+	vault, upstream, err := cutVault("upstream", s, MaxUpstream)
+	return Upstream{vault, upstream}, err
 }
 
 // The fields that a hizo-connect:// reference can select. They describe the local listener of the

@@ -125,7 +125,7 @@ func Shipped() []Source {
 
 // Compile builds a Set from the shipped policies and the given custom policies. It does not call
 // Validate, whose rules may have changed since a policy was stored. If a policy does not parse,
-// Compile returns an error, and the caller must deny every request that depends on policies.
+// Compile returns an error, and the caller must reject every action that IsCustomizable.
 func Compile(sources []Source) (*Set, error) {
 	if len(sources) > MaxPolicies {
 		return nil, ErrTooMany
@@ -157,18 +157,33 @@ func Compile(sources []Source) (*Set, error) {
 }
 
 // Permits reports whether a policy has a permit statement. It also returns the text of the policy's
-// forbid statements, or "" if there are none.
+// forbid statements, or "" if there are none. That text compiles, so it is safe to store. It is cut
+// from the source, because Cedar's printer could make it longer than MaxText.
 func Permits(source Source) (permits bool, forbids string, err error) {
 	list, err := parse(source.Name, source.Text)
-	for _, p := range list {
-		if p.Effect() == cedar.Permit {
-			permits = true
-		} else {
-			forbids += string(p.MarshalCedar()) + "\n"
-		}
+	if err != nil {
+		return false, "", err
 	}
-	return permits, forbids, err
+	code, from, count := blankLiterals(source.Text), 0, 0
+	for i, p := range list {
+		to := len(code)
+		if i+1 < len(list) { // the comments above a statement belong to it
+			to = strings.LastIndexByte(code[:list[i+1].Position().Offset], ';') + 1
+		}
+		if !isPermit(p) {
+			forbids += source.Text[from:to]
+			count++
+		}
+		from = to
+	}
+	kept, err := parse(source.Name, forbids)
+	if err != nil || len(kept) != count || slices.ContainsFunc(kept, isPermit) {
+		return false, "", fmt.Errorf("policy %s: cannot separate its permit statements from the others", source.Name)
+	}
+	return count < len(list), forbids, nil
 }
+
+func isPermit(p *cedar.Policy) bool { return p.Effect() == cedar.Permit }
 
 // PolicyOf returns the name of the policy that contains the statement with the given ID.
 func PolicyOf(statement string) string {

@@ -2,7 +2,6 @@ package policy
 
 import (
 	"errors"
-	"iter"
 	"regexp"
 	"slices"
 	"strings"
@@ -218,19 +217,11 @@ func (c *Condition) Holds(claims map[string]string) bool {
 	for k, v := range claims {
 		tags[types.String(k)] = types.String(v)
 	}
-	decision, _ := cedar.Authorize(one{c.policy}, types.EntityMap{
+	decision, _ := cedar.Authorize(ruleList{{id: conditionName, policy: c.policy}}, types.EntityMap{
 		uid: {UID: uid, Tags: types.NewRecord(tags)},
 	}, cedar.Request{
 		Principal: types.NewEntityUID(typeWorkload, "login"), Action: types.NewEntityUID(typeAction, "login"),
 		Resource: types.NewEntityUID(typeSystem, "hizo"), Context: types.NewRecord(types.RecordMap{"claims": uid}),
 	})
 	return decision == cedar.Allow
-}
-
-// one is a cedar.PolicyIterator over a single policy.
-type one struct{ policy *cedar.Policy }
-
-// All implements cedar.PolicyIterator.
-func (o one) All() iter.Seq2[cedar.PolicyID, *cedar.Policy] {
-	return func(yield func(cedar.PolicyID, *cedar.Policy) bool) { yield(conditionName, o.policy) }
 }

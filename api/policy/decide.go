@@ -47,8 +47,8 @@ func (s *Set) Decide(r Request) Decision {
 	return d
 }
 
-// bare returns a Set that has only the built-in policies.
-var bare = sync.OnceValue(func() *Set {
+// ShippedOnly returns the Set that has only the built-in policies.
+var ShippedOnly = sync.OnceValue(func() *Set {
 	set, err := Compile(nil)
 	if err != nil {
 		panic(err) // unreachable: the shipped policies are embedded, and every test compiles them
@@ -60,7 +60,7 @@ var bare = sync.OnceValue(func() *Set {
 // principal had no roles and no access through a pipeline.
 func NeedsNoPermission(r Request) bool {
 	r.Roles, r.Granted = nil, false
-	return bare().Decide(r).Allowed
+	return ShippedOnly().Decide(r).Allowed
 }
 
 // ruleList passes rules to Cedar in a fixed order, so that every node lists the policies of a

@@ -102,4 +102,4 @@ func namedActions(tree *ast.Policy) []types.EntityUID {
 
 // AlwaysForbidden reports whether a built-in policy forbids the request in every context. If so, no
 // permit statement can allow the request.
-func AlwaysForbidden(r Request) bool { return len(bare().Reach(r).Forbids) > 0 }
+func AlwaysForbidden(r Request) bool { return len(ShippedOnly().Reach(r).Forbids) > 0 }

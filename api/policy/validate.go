@@ -175,7 +175,7 @@ func sourceOf(action Action) string {
 	case Put:
 		return "the role SecurityEngineer or Writer: use `hizo role grant Writer NAME --vault VAULT`"
 	case Open:
-		return "a pipeline: use `hizo pipeline identity add` or `hizo pipeline allow`"
+		return "a pipeline: use `hizo pipeline allow`"
 	}
 	return "the role SecurityEngineer: use `hizo role grant SecurityEngineer NAME --vault VAULT`"
 }
@@ -294,11 +294,12 @@ func parse(policy, text string) (cedar.PolicyList, error) {
 	}); i >= 0 {
 		return nil, textError(policy, whole.problemAt(i, "has a control character"))
 	}
-	if offset, ok := tooDeep(blankLiterals(text)); ok {
+	code := blankLiterals(text)
+	if offset, ok := tooDeep(code); ok {
 		return nil, textError(policy, whole.problemAt(offset,
 			fmt.Sprintf("nests brackets, unary operators or ifs more than %d deep", maxNesting)))
 	}
-	if at := chainedHas.FindStringIndex(blankLiterals(text)); at != nil {
+	if at := chainedHas.FindStringIndex(code); at != nil {
 		return nil, textError(policy, whole.problemAt(at[1]-1,
 			"has takes one attribute: instead of `x has a.b`, write `x has a && x.a has b`"))
 	}

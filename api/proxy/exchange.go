@@ -42,8 +42,7 @@ type exchange struct {
 	w          http.ResponseWriter
 	in, out    *http.Request // the job's request, and the request for the server without the key
 	conn       net.Conn
-	source     Source
-	pass       string
+	job        Job
 	root, path string // see authenticate
 	streamed   bool   // the request's body is not buffered, so it can be sent only once
 
@@ -66,7 +65,7 @@ type response struct {
 // run forwards the request. If the server responds with 401 and a newer API key is available, run
 // retries once with that key. The return values have the same meaning as those of serve.
 func (x *exchange) run() (status int, err error) {
-	c, err := x.source.Acquire(x.in.Context(), nil)
+	c, err := x.job.Source.Acquire(x.in.Context(), nil)
 	if err != nil {
 		return http.StatusServiceUnavailable, err
 	}
@@ -105,7 +104,7 @@ func (x *exchange) attempt(c *Credential, refresh bool) (fresh *Credential, stat
 	}
 	rejected := x.judgeLogin(resp.StatusCode)
 	if rejected {
-		x.source.Rejected()
+		x.job.Source.Rejected()
 	}
 	if resp.StatusCode == http.StatusSwitchingProtocols {
 		err = x.relayWebSocket(resp.Response)
@@ -136,7 +135,7 @@ func (x *exchange) scrubError(err error) error { return errors.New(x.scrubText(e
 // newerCredential returns a credential whose API key differs from the key in `rejected`, or nil if
 // there is none.
 func (x *exchange) newerCredential(rejected *Credential) (*Credential, error) {
-	fresh, err := x.source.Acquire(x.ctx, rejected)
+	fresh, err := x.job.Source.Acquire(x.ctx, rejected)
 	if err != nil {
 		return nil, fmt.Errorf("%w, and no newer one is available: %w", errRejected, err)
 	}
@@ -252,7 +251,7 @@ func (x *exchange) isDownload(resp *http.Response) bool {
 // withhold is called when the API key is found in a response that must be blocked. It notifies the
 // Source and returns errWithheld, which fails the request.
 func (x *exchange) withhold(redact.Match) error {
-	x.source.Withheld(fmt.Sprintf("the response to %s contains the credential, so the request has failed", x))
+	x.job.Source.Withheld(fmt.Sprintf("the response to %s contains the credential, so the request has failed", x))
 	return errWithheld
 }
 
@@ -261,7 +260,7 @@ func (x *exchange) withhold(redact.Match) error {
 func (x *exchange) reportMask(redact.Match) error {
 	if !x.masked {
 		x.masked = true
-		x.source.Withheld(fmt.Sprintf("the response to %s contains the credential, which was masked", x))
+		x.job.Source.Withheld(fmt.Sprintf("the response to %s contains the credential, which was masked", x))
 	}
 	return nil
 }

@@ -182,10 +182,11 @@ func TestHTTPEchoes(t *testing.T) {
 	for _, auth := range []string{"bearer", "basic"} {
 		p := build(t, "http", options, "auth", auth, "allow", "* /models/**")
 		b := startBroker(t, p, login("job", canary))
-		for _, way := range []string{"body", "headers", "malformed"} {
+		for _, way := range []string{"body", "headers"} {
 			says(t, raw(t, b, "POST /models/"+way, bearer, "TE: trailers"), "*************")
 			says(t, b.reports(), "masked")
 		}
+		says(t, raw(t, b, "POST /models/malformed", bearer), ": the response is not valid HTTP\n") // quotes nothing
 		got, err := fetch(t.Context(), "POST", b.url+"/models/encoded", "")
 		must(t, err)
 		for form := range strings.FieldsSeq(got) {

@@ -112,7 +112,7 @@ func (x *exchange) linkRewriter(resp *http.Response) func(to io.Writer, from io.
 	case media == lfsType && x.in.Method == http.MethodPost:
 		// Put the job's proxy password in the link's path. It can't go in the Authorization header,
 		// because git-lfs replaces that header with the one that the server supplies.
-		root = strings.TrimSuffix("/"+x.pass, "/")
+		root = strings.TrimSuffix("/"+x.job.Pass, "/")
 	case strings.HasPrefix(media, pypiType), isHTML && strings.Contains(x.in.Header.Get("Accept"), pypiType):
 	case isJSON && pypiJSON.MatchString(x.out.URL.Path):
 	case !x.hasLinks(resp, isHTML):

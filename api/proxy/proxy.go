@@ -92,11 +92,10 @@ type Source interface {
 // Credential is a version of a secret, held for one session or request.
 type Credential struct {
 	Fields  map[string]secret.Bytes // secret fields, which must not be wiped before Release is called
-	Version uint32
-	Drain   <-chan struct{} // closing this channel terminates the session as soon as it is idle; may be nil
-	End     <-chan struct{} // closing this channel terminates the session immediately; may be nil
-	Drained func()          // called after Drain has terminated the session; may be nil
-	Release func()          // called exactly once, when the credential is no longer in use
+	Drain   <-chan struct{}         // closing this channel terminates the session as soon as it is idle; may be nil
+	End     <-chan struct{}         // closing this channel terminates the session immediately; may be nil
+	Drained func()                  // called after Drain has terminated the session; may be nil
+	Release func()                  // called exactly once, when the credential is no longer in use
 }
 
 // untilEnd returns a context that is also canceled when c.End is closed.

@@ -287,10 +287,10 @@ func TestKeyInAnyHeaderOrParameter(t *testing.T) {
 	// report.
 	p := build(t, "http", options, "auth", "query:key", "check", "/malformed")
 	b := startBroker(t, p, login("job", canary))
-	says(t, raw(t, b, "GET /malformed", bearer), "key=****")
+	says(t, raw(t, b, "GET /malformed", bearer), ": the response is not valid HTTP\n")
 	says(t, raw(t, b, "GET /login", bearer), "key%3D****")
 	_, err := p.Check(t.Context(), login("job", canary))
-	says(t, err, "key=****")
+	says(t, err, ": the response is not valid HTTP")
 	server.Close()
 	says(t, raw(t, b, "GET /a", bearer), "no response from")
 }

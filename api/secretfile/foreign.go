@@ -217,6 +217,9 @@ func (src Source) checkSecret(s Secret) (warnings []string, _ error) {
 				if err := src.CheckValue(field, v); err != nil {
 					return nil, err
 				}
+				if name.HasMistypedReference(v) {
+					warnings = append(warnings, field+" looks like a mistyped reference, and is stored as text")
+				}
 				if placeholder().MatchString(v) {
 					warnings = append(warnings, field+" looks like a placeholder, and is stored as it is written")
 				}

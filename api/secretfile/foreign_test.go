@@ -183,6 +183,7 @@ func TestDoubtfulValuesCauseWarnings(t *testing.T) {
 		"A: ${oc.env:canary}":         "placeholder",
 		`{"A":"db://u:${canary}@db"}`: "placeholder",
 		`A: "{{ canary }}"`:           "placeholder",
+		"A=hizo:/ml/canary#f":         "A looks like a mistyped reference",
 		"A: <%= canary %>":            "placeholder",
 		"A: ['${canary}']":            "placeholder",
 		"apiVersion: v1\nkind: Secret\nstringData: {A: <canary>}": "placeholder",

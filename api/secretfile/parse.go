@@ -25,6 +25,8 @@ type File struct {
 	// itself.
 	Secrets map[string]Secret
 	Notes   []string // warnings for the user
+	// References holds the references that Source.SkipImported has left out of Secrets.
+	References []name.Reference
 }
 
 var (
@@ -46,6 +48,9 @@ type Source struct {
 	// Path is the file's path or "-", and Destination is the secret as VAULT/PATH. They are
 	// optional, and appear only in the commands that errors suggest.
 	Path, Destination string
+	// SkipImported leaves out the variables of a .env file that only refer to Destination or to
+	// secrets below it, as they do after `hizo secret import --rewrite`. No field may then remain.
+	SkipImported bool
 }
 
 // The cluster's limits for one version of a secret. They are checked here so that a file that
@@ -109,7 +114,7 @@ func (src Source) parse(text []byte, manifests bool) (*File, error) {
 	var err error
 	switch {
 	case src.Format == "env", auto && looksDotenv.Match(body):
-		f.Format, err = "env", f.dotenv(text, src.Env)
+		f.Format, err = "env", f.dotenv(text, src)
 	case auto && looksCSV.Match(body):
 		f.Format, err = "Infisical", f.csv(body)
 	case src.Format == "json", auto && looksJSON.Match(body):
@@ -165,8 +170,23 @@ func (f *File) add(path, field string, value []byte, isJSON bool) error {
 	return nil
 }
 
-func (f *File) dotenv(text []byte, env map[string]string) error {
-	parsed, err := dotenv.Parse(string(text), env, nil)
+// imported returns the references of a value, if SkipImported applies to it.
+func (src Source) imported(value string) (refs []name.Reference) {
+	for _, text := range name.References(value) {
+		ref, err := name.ParseGrant(text)
+		// An import writes other text around a reference only for a split URL, which has its own secret.
+		where := ref.Resource.String()
+		own := text == value && where == src.Destination || strings.HasPrefix(where, src.Destination+"/")
+		if err != nil || !src.SkipImported || !own {
+			return nil
+		}
+		refs = append(refs, ref)
+	}
+	return refs
+}
+
+func (f *File) dotenv(text []byte, src Source) error {
+	parsed, err := dotenv.Parse(string(text), src.Env, nil)
 	f.Notes = append(f.Notes, parsed.Warnings...)
 	if len(parsed.Inherited) > 0 {
 		f.Notes = append(f.Notes,
@@ -175,6 +195,10 @@ func (f *File) dotenv(text []byte, env map[string]string) error {
 	for _, v := range parsed.Variables {
 		delete(f.Secrets[""].Fields, v.Name) // the last assignment counts
 		err = cmp.Or(err, f.add("", v.Name, []byte(v.Value), false))
+		if refs := src.imported(v.Value); refs != nil {
+			f.References = append(f.References, refs...)
+			delete(f.Secrets[""].Fields, v.Name)
+		}
 	}
 	return err
 }

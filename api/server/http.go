@@ -28,7 +28,7 @@ import (
 // route says how the requests to a path are served.
 type route struct {
 	// method is the RPC method whose concurrency and size limits apply to this route. If it is
-	// empty, requests are limited to Limits.Small bytes.
+	// empty, requests are limited to 64 KiB.
 	method  string
 	vault   bool // tokens and errors use the format of Vault's API
 	web     bool // the token is a cookie, and errors are plain text

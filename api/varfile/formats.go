@@ -19,9 +19,6 @@ func (f *finder) dotenv() error {
 	// appears.
 	file, err := dotenv.Parse(f.text, nil, func(dotenv.Variable) (string, error) { return "", nil })
 	if err != nil {
-		if e, ok := errors.AsType[*dotenv.Error](err); ok {
-			return &Error{Line: e.Line, Reason: e.Reason}
-		}
 		return err
 	}
 	for _, v := range file.Variables {
@@ -50,10 +47,6 @@ func (f *finder) json() error {
 			return &Error{Line: f.lineAt(int(d.InputOffset())), Reason: "the file is not valid JSON"}
 		}
 	}
-}
-
-func (f *finder) lineAt(offset int) int {
-	return 1 + strings.Count(f.text[:min(offset, len(f.text))], "\n")
 }
 
 // jsonValue reads one JSON value. If the value is a string, it returns an entry instead of adding

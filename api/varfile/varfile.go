@@ -17,6 +17,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/hizo/hizo/api/dotenv"
 	"github.com/hizo/hizo/api/encryptedvar"
 )
 
@@ -45,12 +46,7 @@ type Value struct {
 
 // Error is a syntax error with its line number. It never quotes the file, which may contain
 // secrets.
-type Error struct {
-	Line   int
-	Reason string
-}
-
-func (e *Error) Error() string { return fmt.Sprintf("line %d: %s", e.Line, e.Reason) }
+type Error = dotenv.Error
 
 // ErrFormat means that the format of a file is unknown.
 var ErrFormat = errors.New("unknown format: pass --as dotenv, yaml, json or text")
@@ -74,7 +70,12 @@ func Find(format Format, text []byte) ([]Value, error) {
 	if len(text) > MaxFile {
 		return nil, &Error{Line: 1, Reason: fmt.Sprintf("the file is larger than %d bytes", MaxFile)}
 	}
-	f := &finder{text: string(text)}
+	f := &finder{text: string(text), lines: []int{0}}
+	for i, c := range text {
+		if c == '\n' {
+			f.lines = append(f.lines, i+1)
+		}
+	}
 	var err error
 	switch format {
 	case Dotenv:
@@ -112,6 +113,7 @@ func Replace(text []byte, values []Value, texts []string) []byte {
 
 type finder struct {
 	text  string
+	lines []int // offset of each line
 	found []Value
 }
 
@@ -191,13 +193,14 @@ func (f *finder) group(entries []entry) error {
 
 // line returns the offset of a line, in bytes. Lines are counted from 1.
 func (f *finder) line(n int) int {
-	at := 0
-	for range n - 1 {
-		i := strings.IndexByte(f.text[at:], '\n')
-		if i < 0 {
-			return len(f.text)
-		}
-		at += i + 1
+	if n > len(f.lines) {
+		return len(f.text)
 	}
-	return at
+	return f.lines[max(n, 1)-1]
+}
+
+// lineAt returns the number of the line that contains an offset.
+func (f *finder) lineAt(offset int) int {
+	n, _ := slices.BinarySearch(f.lines, offset+1)
+	return n
 }

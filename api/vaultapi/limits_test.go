@@ -52,7 +52,7 @@ func (v *hugeVault) Invoke(_ context.Context, _ string, _, reply any, _ ...grpc.
 
 func TestListIsBoundedInBytes(t *testing.T) {
 	w := httptest.NewRecorder()
-	vaultapi.New(&hugeVault{}).ServeHTTP(w, httptest.NewRequest("LIST", "/v1/ml/metadata", nil))
+	vaultapi.Options{}.New(&hugeVault{}).ServeHTTP(w, httptest.NewRequest("LIST", "/v1/ml/metadata", nil))
 	if w.Code != 400 || !strings.Contains(w.Body.String(), "hizo secret list") {
 		t.Errorf("status %d with %d bytes", w.Code, w.Body.Len())
 	}

@@ -82,7 +82,7 @@ func (n stalledNode) Invoke(ctx context.Context, _ string, args, reply any, _ ..
 func TestHealthFailsOnAStalledNode(t *testing.T) {
 	for _, query := range []string{"", "?standbyok=true&sealedcode=204&uninitcode=204"} {
 		w := httptest.NewRecorder()
-		vaultapi.New(stalledNode{}).ServeHTTP(w, httptest.NewRequest("GET", "/v1/sys/health"+query, nil))
+		vaultapi.Options{}.New(stalledNode{}).ServeHTTP(w, httptest.NewRequest("GET", "/v1/sys/health"+query, nil))
 		if w.Code != 503 {
 			t.Errorf("%q: status %d", query, w.Code)
 		}

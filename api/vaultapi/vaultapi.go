@@ -31,9 +31,6 @@ type Options struct {
 	Redirect func(at net.Addr) bool
 }
 
-// New returns the handler with default options. See Options.New.
-func New(conn grpc.ClientConnInterface) http.Handler { return Options{}.New(conn) }
-
 // New returns the handler for the paths below /v1/. The handler passes each HTTP request's context
 // to its RPCs. conn must use that context to make each RPC on behalf of the HTTP client. The caller
 // must limit the size and the read time of request bodies.

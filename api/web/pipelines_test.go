@@ -1,12 +1,14 @@
 package web
 
 import (
+	"fmt"
 	"net/url"
 	"slices"
 	"strings"
 	"testing"
 
 	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/fsm"
 )
 
 var pipelinesRoutes = map[string][]routeCase{
@@ -45,7 +47,7 @@ var pipelinesRoutes = map[string][]routeCase{
 var pipelinesPages = []pageCase{
 	{"lena", "/pipelines", []string{"/pipeline?name=a/train", "Ready", "/workload?name=a/job", "New pipeline"}},
 	{"olga", "/pipelines", []string{"Ready", "New pipeline", "!/workload?", "!grant-reference", "!delete-pipeline"}},
-	{"will", "/pipelines", []string{"You may not run any pipeline", "!New pipeline"}},
+	{"will", "/pipelines", []string{"You are not allowed to run any pipeline", "!New pipeline"}},
 	{"audrey", "/pipelines?filter=failing", []string{"Nothing matches", "!dialog=new-pipeline"}},
 	{"lena", "/pipeline?name=a/train", []string{"grant-reference", "remove-variable", `href="/secret?name=a/db`}},
 	{"olga", "/pipeline?name=a/train", []string{
@@ -97,7 +99,13 @@ func TestPipelineAndWorkloadForms(t *testing.T) {
 
 	t.Run("invalid input marks its field and creates nothing", func(t *testing.T) {
 		const pipeline, workload = "/pipeline/create?vault=a&name=new&", "/workload/create?vault=a&name=new&issuer=k8s&"
+		tooMany := pipeline + "secret=a/db"
+		for i := range fsm.MaxPipelineVariables + 1 {
+			tooMany += fmt.Sprint("&field=F", i)
+		}
 		for request, field := range map[string]string{
+			tooMany: fmt.Sprint("as.F", fsm.MaxPipelineVariables),
+			pipeline + "field=f&as.f=F&secret=a/" + strings.Repeat("x", 1000):            "secret",
 			pipeline + "secret=a/db&field=password&as.password=PATH":                     "as.password",
 			pipeline + "variable=&reference=&variable=A&reference=hunter2":               "reference#1",
 			pipeline + "secret=a/db&field=password&reference=hizo://a/x/db%23password":   "variable#0",

@@ -112,6 +112,13 @@ func TestImport(t *testing.T) {
 	preview(form("KEY=abc\ncanaryXyz123456="), "Line 2: this looks like the end of a value")
 	preview(form("A=op://canary/x/y"), "A holds a 1Password reference")
 
+	s.User("rita")
+	for _, path := range []string{"/secrets/import/preview", "/secrets/import"} {
+		if got := s.logIn("rita").submit(path, form(`A="`)); got.Reason != hizov1.ReasonPermissionDenied {
+			t.Errorf("%s has parsed the file of a user without a role: %+v", path, got)
+		}
+	}
+
 	first := form("API_TOKEN=canary-1\ncanary\nLD_PRELOAD=x\nDIR=${PATH}\nOLD=' canary'\n")
 	preview(first, "New secret", "Line 2: the line has no", "controls which code runs", "white space", "is created")
 	if got := lena.submit("/secrets/import", first); got.Message != "Imported 4 fields into `a/app`." {
@@ -143,6 +150,16 @@ func TestImport(t *testing.T) {
 		t.Fatalf("an import into a deleted secret: %+v", got)
 	}
 	s.wantFields("a", "app", map[string]string{"B": "c"})
+
+	// Comparing the spelling of all pairs of many names would take too long.
+	var many strings.Builder
+	for i := range 101 {
+		fmt.Fprintf(&many, "NAME_%d=x\n", i)
+	}
+	if got := lena.submit("/secrets/import", form(many.String())+"&version=3"); got.Problem != "" {
+		t.Fatalf("%+v", got)
+	}
+	preview(form(strings.ReplaceAll(many.String(), "NAME", "NAMES")), "NAMES_100", "!check the spelling")
 }
 
 func TestFindSecrets(t *testing.T) {

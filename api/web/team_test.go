@@ -165,6 +165,14 @@ func (s *site) populate(vault string) {
 	ok(admin.Rotations().Pause(ctx, &hizov1.RotationRequest{Vault: vault, Path: "db"})) // so that it needs attention
 }
 
+// addLeaseRole stores the lease role db directly, because the API would test it against its server.
+func (s *site) addLeaseRole(vault string) {
+	ok(s.Leader().Term().Propose(s.T.Context(), &fsm.LeaseRolePut{Role: fsm.LeaseRole{
+		Vault: vault, Name: "db", Revision: [16]byte{vault[0]}, Target: "redis", Server: "db", AdminPath: "admin",
+		DefaultTTL: 1000, MaxTTL: 1000, Limit: 1,
+	}}, fsm.Audit{Action: "populate", Decision: fsm.Allowed}))
+}
+
 // logIn returns the browser of a user who has no passkey yet.
 func (s *site) logIn(user string) *member {
 	login := ok(s.browser.PostForm(s.origin+"/login", url.Values{
@@ -288,6 +296,7 @@ func foreignForms(form string) (forms []string) {
 func TestRoutesKeepTeamsApart(t *testing.T) {
 	t.Parallel()
 	s := startTeams(t)
+	s.addLeaseRole("a")
 	cluster := ok(s.Engineer.Cluster().Status(t.Context(), &hizov1.StatusRequest{})).GetClusterName()
 	team := []*member{s.logIn("lena").enroll(), s.logIn("olga").enroll(), s.logIn("will").enroll()}
 	sweep := func(check func(request, response string)) {
@@ -313,6 +322,7 @@ func TestRoutesKeepTeamsApart(t *testing.T) {
 	absent := map[string]string{}
 	sweep(func(request, response string) { absent[request] = response })
 	s.populate("b")
+	s.addLeaseRole("b")
 	sweep(func(request, response string) {
 		if response != absent[request] {
 			t.Errorf("%s gave\n%s\nand now gives\n%s", request, absent[request], response)

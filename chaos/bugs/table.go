@@ -3,7 +3,7 @@ package main
 import "github.com/hizo/hizo/chaos/fault"
 
 // table lists the planted bugs. Each edit finds its location by matching source text. If that text
-// changes, the edit no longer applies, and the -check flag (run by `make test`) reports an error.
+// changes, the edit no longer applies, and TestEditsFit fails. The -check flag also compiles each bug.
 var table = []bug{
 	{
 		name: "read-before-commit", promise: "2: reads are linearizable, the record names the version that was released",
@@ -97,7 +97,7 @@ var table = []bug{
 		name: "backup-proof-with-a-gap", promise: "an acknowledged backup verifies without the cluster",
 		edits: []edit{
 			{"cluster/internal/checkpoint/backup.go", "	changes := store.SignerChanges(first)\n", "	changes := store.SignerChanges(first)[:1]\n"},
-			{"cluster/backup/scheduler/scheduler.go", "	if err := s.verify(ctx, n, name); err != nil {\n", "	if err := error(nil); err != nil {\n"},
+			{"cluster/backup/scheduler/scheduler.go", "	if s.cfg.Check == nil {\n", "	if true {\n"},
 		},
 		faults: "gossip-only", seeds: 1, says: `backup: .* does not verify`,
 	},

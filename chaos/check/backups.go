@@ -18,17 +18,17 @@ func Backups(dir, trust string, events []history.Event) (verified int, violation
 	if err != nil {
 		return 0, []string{fmt.Sprintf("backup: %v", err)}
 	}
-	secretVersion, err := backup.OpenDir(dir)
+	store, err := backup.OpenDir(dir)
 	if err != nil {
 		return 0, []string{fmt.Sprintf("backup: %v", err)}
 	}
-	kept, err := secretVersion.List(context.Background())
+	kept, err := store.List(context.Background())
 	if err != nil {
 		return 0, []string{fmt.Sprintf("backup: %v", err)}
 	}
 	digests := map[string]string{}
 	for _, e := range kept {
-		report, err := verifyBackup(secretVersion, e.Name, from)
+		report, err := verifyBackup(store, e.Name, from)
 		if err != nil {
 			violations = append(violations, fmt.Sprintf("backup: %s does not verify: %v", e.Name, err))
 			continue
@@ -46,8 +46,8 @@ func Backups(dir, trust string, events []history.Event) (verified int, violation
 	return verified, violations
 }
 
-func verifyBackup(secretVersion backup.Dir, name string, trust audit.Trust) (report audit.BackupReport, err error) {
-	r, err := secretVersion.Open(context.Background(), name)
+func verifyBackup(store backup.Dir, name string, trust audit.Trust) (report audit.BackupReport, err error) {
+	r, err := store.Open(context.Background(), name)
 	if err != nil {
 		return report, err
 	}

@@ -2,6 +2,7 @@ package check
 
 import (
 	"fmt"
+	"maps"
 	"math"
 	"slices"
 	"time"
@@ -86,13 +87,9 @@ func Linearizable(events []history.Event, limit time.Duration) (checked int, vio
 		})
 		checked++
 	}
-	keys := make([]string, 0, len(byKey))
-	for k := range byKey {
-		keys = append(keys, k)
-	}
-	slices.Sort(keys)
+
 	deadline := time.Now().Add(limit)
-	for _, key := range keys {
+	for _, key := range slices.Sorted(maps.Keys(byKey)) {
 		switch porcupine.CheckOperationsTimeout(model, byKey[key], max(time.Until(deadline), time.Millisecond)) {
 		case porcupine.Illegal:
 			violations = append(violations, fmt.Sprintf("linearizability: the history of %s has no order (%d calls)",

@@ -39,8 +39,7 @@ type Faults struct {
 
 // Counts holds the number of faults that the disk has injected so far.
 type Counts struct {
-	Writes, Syncs, Stalled, FailedWrites, FailedSyncs, FailedReads, Full atomic.Int64
-	LostPages, LostNames                                                 atomic.Int64
+	Stalled, FailedWrites, FailedSyncs, FailedReads, Full atomic.Int64
 }
 
 // Disk is a simulated disk that is mounted on a directory.
@@ -104,15 +103,9 @@ func (d *Disk) mount() error {
 	return nil
 }
 
-// Remount unmounts and mounts the disk, which drops the kernel's cache of its files. Call it after
-// changing the backing directory directly. No program may use the disk meanwhile.
-func (d *Disk) Remount() error {
-	return errors.Join(d.Unmount(), d.mount())
-}
-
-// Unmount unmounts the disk. It does not wait for processes with open files. The backing directory
+// unmount unmounts the disk. It does not wait for processes with open files. The backing directory
 // stays as it is.
-func (d *Disk) Unmount() error {
+func (d *Disk) unmount() error {
 	if err := unix.Unmount(d.at, unix.MNT_DETACH); err != nil {
 		return fmt.Errorf("unmount %s: %w", d.at, err)
 	}
@@ -165,7 +158,7 @@ func (d *Disk) draw(share float64) bool {
 // PowerLoss undoes a random subset of the unsynced changes. It returns the number of lost pages and
 // lost directory operations. The program that used the disk must have exited.
 func (d *Disk) PowerLoss(rng *rand.Rand) (pages, names int, err error) {
-	if err := d.Unmount(); err != nil {
+	if err := d.unmount(); err != nil {
 		return 0, 0, err
 	}
 	d.mu.Lock()
@@ -189,8 +182,6 @@ func (d *Disk) PowerLoss(rng *rand.Rand) (pages, names int, err error) {
 	}
 	d.names = nil
 	d.mu.Unlock()
-	d.Counts.LostPages.Add(int64(pages))
-	d.Counts.LostNames.Add(int64(names))
 	return pages, names, errors.Join(err, d.mount())
 }
 
@@ -207,13 +198,13 @@ func (d *Disk) Forget() error {
 	}
 	d.names = nil
 	d.mu.Unlock()
-	return d.Remount()
+	return errors.Join(d.unmount(), d.mount()) // drops the kernel's cache of the files
 }
 
 // Close unmounts the disk.
 func (d *Disk) Close() error {
 	d.Set(Faults{})
-	return errors.Join(d.Unmount(), os.RemoveAll(d.trash))
+	return errors.Join(d.unmount(), os.RemoveAll(d.trash))
 }
 
 // keep creates a hard link to a file in the trash directory, and returns the link's path. A

@@ -35,7 +35,6 @@ func (h *file) Write(ctx context.Context, data []byte, off int64) (uint32, sysca
 	if errno := h.d.grow(ctx); errno != 0 {
 		return 0, errno
 	}
-	h.d.Counts.Writes.Add(1)
 	h.d.mu.Lock()
 	defer h.d.mu.Unlock()
 	if err := h.d.touch(h.f, off, off+int64(len(data))); err != nil {
@@ -52,7 +51,6 @@ func (h *file) Fsync(ctx context.Context, _ uint32) syscall.Errno {
 	if errno != 0 {
 		return errno
 	}
-	h.d.Counts.Syncs.Add(1)
 	if h.d.draw(t.FailSync) {
 		h.d.Counts.FailedSyncs.Add(1)
 		h.d.mu.Lock()

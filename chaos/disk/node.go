@@ -311,7 +311,6 @@ func (h *dir) Fsyncdir(ctx context.Context, _ uint32) syscall.Errno {
 	if errno != 0 {
 		return errno
 	}
-	d.Counts.Syncs.Add(1)
 	if d.draw(t.FailSync) {
 		d.Counts.FailedSyncs.Add(1)
 		return syscall.EIO

@@ -28,7 +28,7 @@ func absentNode(ctx context.Context, s *Env) (Lift, error) {
 	}
 	snapshots := func() {
 		for want := leader.Control.Hits(published) + 2; leader.Control.Hits(published) < want &&
-			sleep(ctx, 100*time.Millisecond); {
+			testbed.Sleep(ctx, 100*time.Millisecond); {
 			_ = s.C.GrowLog(ctx, 128<<10)
 		}
 	}

@@ -55,13 +55,11 @@ func flipBits(ctx context.Context, s *Env, part string) (Lift, error) {
 	if err := n.InvalidateCache(); err != nil {
 		return nil, err
 	}
-	n.AllowExit(true)
-	s.affect(n)
-	from, ended := len(n.LogText()), n.AllowedExits()
+	watch := s.allowExit(n)
 	return func(ctx context.Context) error {
-		if !n.Running() && n.AllowedExits() > ended {
+		if !n.Running() && watch.exits() > 0 {
 			s.CountSideEffect(1, "the node rejected")
-			s.checkExitMessage(n, from)
+			watch.checkMessage()
 		} else if len(files) > 0 {
 			s.CountSideEffect(1, "the node ran on")
 		}
@@ -136,17 +134,14 @@ func hsmGone(ctx context.Context, s *Env) (Lift, error) {
 	if err := os.Rename(here, away); err != nil {
 		return nil, fmt.Errorf("take the token away: %w", err)
 	}
-	s.affect(n)
-	n.AllowExit(true)
-	from, ended := len(n.LogText()), n.AllowedExits()
+	watch := s.allowExit(n)
 	return func(ctx context.Context) error {
 		// Wait for the node to notice the missing HSM. Client requests do not use the HSM, so this
 		// can take up to ten seconds.
 		wait, cancel := context.WithTimeout(ctx, 12*time.Second)
 		defer cancel()
 		if testbed.Await(wait, "the node misses its token", func(context.Context) error {
-			text := n.LogText()
-			if said := string(text[min(from, len(text)):]); !strings.Contains(said, "HSM does not") &&
+			if said := string(watch.logged()); !strings.Contains(said, "HSM does not") &&
 				!strings.Contains(said, "seal is not responding") {
 				return errors.New("its log does not say so")
 			}
@@ -157,9 +152,9 @@ func hsmGone(ctx context.Context, s *Env) (Lift, error) {
 		if err := os.Rename(away, here); err != nil {
 			return err
 		}
-		if n.AllowedExits() == ended {
+		if watch.exits() == 0 {
 			s.CountSideEffect(1, "the node stayed up")
 		}
-		return s.endAllowedExit(n, from, ended)
+		return watch.end()
 	}, nil
 }

@@ -49,17 +49,14 @@ func (s *Env) victim(ctx context.Context) *testbed.Node {
 // gives the reason. It is restarted once the disk works again.
 func badDisk(s *Env, n *testbed.Node, t disk.Faults) (Lift, error) {
 	s.Log("%s: %+v", n.Name, t)
-	n.AllowExit(true)
-	from, ended := len(n.LogText()), n.AllowedExits()
-	count := countsOf(n.Disk)
+	watch, count := s.allowExit(n), countsOf(n.Disk)
 	n.Disk.Set(t)
-	s.affect(n)
 	return func(context.Context) error {
 		n.Disk.Set(disk.Faults{})
 		for what, times := range countsOf(n.Disk) {
 			s.CountEffect(int(times-count[what]), what)
 		}
-		return s.endAllowedExit(n, from, ended)
+		return watch.end()
 	}, nil
 }
 
@@ -71,25 +68,40 @@ func diskReadErrors(ctx context.Context, s *Env) (Lift, error) {
 	return lift, errors.Join(err, n.Stop(syscall.SIGKILL), n.Start())
 }
 
-// endAllowedExit makes further exits of the node an error again, and restarts the node if
-// necessary. If the node exited during the fault, its log must contain an error message.
-func (s *Env) endAllowedExit(n *testbed.Node, from, ended int) error {
-	sleep(context.Background(), 500*time.Millisecond) // give a failing node time to exit
-	if n.AllowedExits() > ended {
-		s.CountSideEffect(n.AllowedExits()-ended, "the node stopped")
-		s.checkExitMessage(n, from)
-	}
-	n.AllowExit(false)
-	return n.Start()
+// exitWatch observes a node that is allowed to exit during a fault.
+type exitWatch struct {
+	s      *Env
+	n      *testbed.Node
+	before int           // number of allowed exits before the fault
+	logged func() []byte // the node's log since the fault began
 }
 
-// checkExitMessage checks that a node's log gives the reason for its exit. A stack trace is not
+// allowExit lets a node exit without a violation, and expects `hizo status` to report the node.
+func (s *Env) allowExit(n *testbed.Node) exitWatch {
+	n.AllowExit(true)
+	s.affect(n)
+	return exitWatch{s, n, n.AllowedExits(), logSince(n)}
+}
+
+func (w exitWatch) exits() int { return w.n.AllowedExits() - w.before }
+
+// end makes further exits of the node an error again, and restarts the node if necessary. If the
+// node exited during the fault, its log must contain an error message.
+func (w exitWatch) end() error {
+	time.Sleep(500 * time.Millisecond) // give a failing node time to exit
+	if w.exits() > 0 {
+		w.s.CountSideEffect(w.exits(), "the node stopped")
+		w.checkMessage()
+	}
+	w.n.AllowExit(false)
+	return w.n.Start()
+}
+
+// checkMessage checks that the node's log gives the reason for its exit. A stack trace is not
 // enough.
-func (s *Env) checkExitMessage(n *testbed.Node, from int) {
-	said := n.LogText()
-	if said = said[min(from, len(said)):]; !bytes.Contains(said, []byte("level=ERROR")) &&
-		!bytes.Contains(said, []byte("hizod: ")) {
-		s.reportViolation("%s ended without saying why", n.Name)
+func (w exitWatch) checkMessage() {
+	if said := w.logged(); !bytes.Contains(said, []byte("level=ERROR")) && !bytes.Contains(said, []byte("hizod: ")) {
+		w.s.reportViolation("%s ended without saying why", w.n.Name)
 	}
 }
 
@@ -113,7 +125,7 @@ func diskStall(ctx context.Context, s *Env) (Lift, error) {
 		clear(s.affected) // status lists only a lag of more than 5 s
 	}
 	return func(ctx context.Context) error {
-		sleep(ctx, time.Until(end))
+		testbed.Sleep(ctx, time.Until(end))
 		return lift(ctx)
 	}, err
 }
@@ -135,11 +147,5 @@ func powerLoss(s *Env, nodes ...*testbed.Node) (Lift, error) {
 		s.CountEffect(pages, "pages lost")
 		s.CountEffect(names, "names lost")
 	}
-	return func(context.Context) error {
-		var errs []error
-		for _, n := range nodes {
-			errs = append(errs, n.Start())
-		}
-		return errors.Join(errs...)
-	}, errors.Join(errs...)
+	return restart(nodes), errors.Join(errs...)
 }

@@ -57,10 +57,10 @@ func failpoint(ctx context.Context, s *Env, part string) (Lift, error) {
 		n.Control.Arm(point, pass)
 	}
 	watch := background(ctx, func(ctx context.Context) error {
-		for sleep(ctx, 20*time.Millisecond) {
+		for testbed.Sleep(ctx, 20*time.Millisecond) {
 			for _, n := range s.C.Nodes {
 				if !n.Running() && n.Control.Fired() > before[n] &&
-					sleep(ctx, s.between(100*time.Millisecond, time.Second)) {
+					testbed.Sleep(ctx, s.between(100*time.Millisecond, time.Second)) {
 					if err := n.Start(); err != nil {
 						return err
 					}
@@ -74,11 +74,7 @@ func failpoint(ctx context.Context, s *Env, part string) (Lift, error) {
 		return slices.ContainsFunc(s.C.Nodes, func(n *testbed.Node) bool { return n.Control.Fired() > before[n] })
 	}
 	return func(ctx context.Context) error {
-		for limit := time.Now().Add(6 * time.Second); !fired() && time.Now().Before(limit); {
-			if !sleep(ctx, 50*time.Millisecond) {
-				break
-			}
-		}
+		waitFor(ctx, 6*time.Second, fired)
 		for _, n := range s.C.Nodes {
 			n.Control.Disarm()
 		}
@@ -91,9 +87,7 @@ func failpoint(ctx context.Context, s *Env, part string) (Lift, error) {
 			s.CountEffect(fired, "killed at "+point)
 			// Wait until n.SelfKills includes the node's exit. Give up after two seconds, because
 			// the exit is never counted if another fault killed the process at the same time.
-			for limit := time.Now().Add(2 * time.Second); fired > n.SelfKills()-killed[n] && time.Now().Before(limit) &&
-				sleep(ctx, 10*time.Millisecond); {
-			}
+			waitFor(ctx, 2*time.Second, func() bool { return n.SelfKills()-killed[n] >= fired })
 			if times := n.SelfKills() - killed[n]; times > fired {
 				s.reportViolation("%s died of SIGKILL %d times, and was killed %d times", n.Name, times, fired)
 			}
@@ -134,7 +128,7 @@ func (s *Env) provoke(ctx context.Context, part string) error {
 		if err := n.Start(); err != nil {
 			return err
 		}
-		sleep(ctx, 5*time.Second)
+		testbed.Sleep(ctx, 5*time.Second)
 	case "restore":
 		// Force a snapshot installation: isolate a follower until the leader has deleted the log
 		// entries that the follower needs.
@@ -146,10 +140,10 @@ func (s *Env) provoke(ctx context.Context, part string) error {
 			if err := s.C.Net.Set(s.name); err != nil {
 				return err
 			}
-			sleep(ctx, 3*time.Second)
+			testbed.Sleep(ctx, 3*time.Second)
 		}
 	case "snapshot":
-		for sleep(ctx, 100*time.Millisecond) {
+		for testbed.Sleep(ctx, 100*time.Millisecond) {
 			s.fill(ctx, 1<<20)
 		}
 	}
@@ -158,34 +152,22 @@ func (s *Env) provoke(ctx context.Context, part string) error {
 
 // rotateKeys requests a key rotation, and retries until a request is accepted.
 func (s *Env) rotateKeys(ctx context.Context, subject string) {
-	for {
-		call, cancel := context.WithTimeout(ctx, 3*time.Second)
-		_, err := s.C.Admin.Keys().Rotate(call, &hizov1.RotateRequest{Subject: subject})
-		cancel()
-		if err == nil {
-			s.CountSideEffect(1, "rotations of "+subject)
-			sleep(ctx, 5*time.Second)
-			return
-		}
-		if !sleep(ctx, 200*time.Millisecond) {
-			return
-		}
+	if testbed.Await(ctx, "the key rotation", func(ctx context.Context) error {
+		_, err := s.C.Admin.Keys().Rotate(ctx, &hizov1.RotateRequest{Subject: subject})
+		return err
+	}) == nil {
+		s.CountSideEffect(1, "rotations of "+subject)
+		testbed.Sleep(ctx, 5*time.Second)
 	}
 }
 
 // fill writes secrets until the Raft log has grown by about size bytes.
 func (s *Env) fill(ctx context.Context, size int) {
 	value := slices.Repeat([]byte("0123456789abcdef"), 4096-16)
-	for size > 0 && ctx.Err() == nil {
-		call, cancel := context.WithTimeout(ctx, 3*time.Second)
-		_, err := s.C.Admin.Secrets().Put(call, &hizov1.PutRequest{
-			Vault: workload.Vault, Path: "fill", Fields: map[string][]byte{"f": value},
-		})
-		cancel()
-		if err == nil {
-			size -= len(value)
-		} else {
-			sleep(ctx, 100*time.Millisecond)
-		}
+	put := func(ctx context.Context) error {
+		return testbed.Put(ctx, s.C.Admin, workload.Vault, "fill", "f", value)
+	}
+	for size > 0 && ctx.Err() == nil && testbed.Await(ctx, "the put", put) == nil {
+		size -= len(value)
 	}
 }

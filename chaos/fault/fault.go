@@ -146,25 +146,19 @@ func background(ctx context.Context, f func(ctx context.Context) error) Lift {
 	}
 }
 
-// sleep waits for d. It returns false if ctx is done first.
-func sleep(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-ctx.Done():
-		return false
-	case <-time.After(d):
-		return true
+// waitFor polls the `done` function until it returns true, the time limit has passed, or ctx is done.
+func waitFor(ctx context.Context, limit time.Duration, done func() bool) {
+	for end := time.Now().Add(limit); !done() && time.Now().Before(end) && testbed.Sleep(ctx, 50*time.Millisecond); {
 	}
 }
 
 // awaitEffect waits until the fault has had an effect or the time limit has passed.
 func (s *Env) awaitEffect(ctx context.Context, limit time.Duration) {
-	took := func() bool {
+	waitFor(ctx, limit, func() bool {
 		s.plan.mu.Lock()
 		defer s.plan.mu.Unlock()
 		return s.plan.took[s.name]
-	}
-	for end := time.Now().Add(limit); !took() && time.Now().Before(end) && sleep(ctx, 50*time.Millisecond); {
-	}
+	})
 }
 
 // between returns a random duration in the given range.
@@ -261,7 +255,7 @@ func (p *Plan) Run(ctx context.Context, c *testbed.Cluster) error {
 			set = append(set, f.Name)
 		}
 		if hold := time.Duration(700+p.rng.IntN(3000)) * time.Millisecond; !p.faults[chosen[0]].Alone {
-			sleep(ctx, hold)
+			testbed.Sleep(ctx, hold)
 		}
 		s.checkSymptoms(ctx)
 		err := errors.Join(p.lift(ctx, lifts), p.liftTogether(ctx, patient))
@@ -277,7 +271,7 @@ func (p *Plan) Run(ctx context.Context, c *testbed.Cluster) error {
 			cancel()
 		}
 		p.Log("calm")
-		sleep(ctx, time.Duration(500+p.rng.IntN(2000))*time.Millisecond)
+		testbed.Sleep(ctx, time.Duration(500+p.rng.IntN(2000))*time.Millisecond)
 		if len(c.Destroyed()) > 0 {
 			continue // not repaired yet
 		}

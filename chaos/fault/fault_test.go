@@ -116,15 +116,7 @@ func TestPlanRepeats(t *testing.T) {
 		return names
 	}
 	a, b, c := order(7), order(7), order(8)
-	same := func(a, b []string) bool {
-		for i := range min(len(a), len(b)) {
-			if a[i] != b[i] {
-				return false
-			}
-		}
-		return len(a) > 10 && len(a) == len(b)
-	}
-	if !same(a, b) || same(a, c) {
+	if len(a) <= 10 || !slices.Equal(a, b) || slices.Equal(a, c) {
 		t.Errorf("seed 7: %v\nand %v\nseed 8: %v", a, b, c)
 	}
 }

@@ -70,7 +70,7 @@ func signals(ctx context.Context, s *Env, _ *testbed.Node) error {
 			}
 		}
 		for n.Running() && !bytes.Contains(logged(), []byte("SIGHUP: reloaded")) {
-			if !sleep(ctx, 50*time.Millisecond) {
+			if !testbed.Sleep(ctx, 50*time.Millisecond) {
 				return fmt.Errorf("%s did not reload its settings after SIGHUP", n.Name)
 			}
 		}

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"slices"
-	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -45,17 +44,17 @@ func wipedNode(ctx context.Context, s *Env) (Lift, error) {
 	}
 	s.CountEffect(1, "disks emptied")
 	n.AllowExit(true)
-	from := len(n.LogText())
+	logged := logSince(n)
 	if err := n.Start(); err != nil {
 		return nil, err
 	}
 	s.affect(n)
 	return func(ctx context.Context) error {
-		said := n.LogText()[from:]
+		said := logged()
 		if bytes.Contains(said, []byte("was a voter")) || bytes.Contains(said, []byte("token of another key")) {
 			s.CountSideEffect(1, "old join token rejected")
 		}
-		if voters, err := s.C.Voters(ctx); err == nil && n.Running() && len(voters) > 0 {
+		if _, err := s.C.Member(ctx, n); err == nil && n.Running() {
 			if st, err := s.C.Status(ctx, n); err == nil && st.GetLeaderId() != "" && !st.GetSealed() {
 				s.reportViolation("%s lost its disk and serves again without having been let in", n.Name)
 			}
@@ -93,25 +92,6 @@ func removeInPartition(ctx context.Context, s *Env) (Lift, error) {
 	}, nil
 }
 
-// retryChange retries a membership change until it is accepted or the fault is lifted. During a
-// partition, most attempts are rejected or time out.
-func (s *Env) retryChange(ctx context.Context, what string, call func(ctx context.Context) error) Lift {
-	return background(ctx, func(ctx context.Context) error {
-		for {
-			try, cancel := context.WithTimeout(ctx, 3*time.Second)
-			err := call(try)
-			cancel()
-			if err == nil {
-				s.CountEffect(1, what)
-				return nil
-			}
-			if !sleep(ctx, 100*time.Millisecond) {
-				return nil
-			}
-		}
-	})
-}
-
 // someCut partitions one node from the others. It chooses at random between n, the leader, and a
 // random node.
 func (s *Env) someCut(ctx context.Context, n *testbed.Node) (Lift, error) {
@@ -130,16 +110,21 @@ func demoteInPartition(ctx context.Context, s *Env) (Lift, error) {
 	if err != nil {
 		return lift, err
 	}
-	stop := s.retryChange(ctx, "nodes demoted", func(ctx context.Context) error {
-		_, err := s.C.Admin.Cluster().Demote(ctx, &hizov1.DemoteRequest{Node: n.Name})
-		return err
+	stop := background(ctx, func(ctx context.Context) error {
+		if testbed.Await(ctx, "the demotion", func(ctx context.Context) error { // most attempts fail in a partition
+			_, err := s.C.Admin.Cluster().Demote(ctx, &hizov1.DemoteRequest{Node: n.Name})
+			return err
+		}) == nil {
+			s.CountEffect(1, "nodes demoted")
+		}
+		return nil
 	})
 	return func(ctx context.Context) error {
 		if err := lift(ctx); err != nil {
 			return err
 		}
 		s.awaitEffect(ctx, 6*time.Second)
-		sleep(ctx, s.between(0, time.Second))
+		testbed.Sleep(ctx, s.between(0, time.Second))
 		if err := stop(ctx); err != nil {
 			return err
 		}
@@ -172,7 +157,7 @@ func silentMember(ctx context.Context, s *Env) (Lift, error) {
 		if s.C.SetMemberCleanup(ctx, after) != nil {
 			return nil
 		}
-		for end := time.Now().Add(2 * after); sleep(ctx, 50*time.Millisecond); {
+		for end := time.Now().Add(2 * after); testbed.Sleep(ctx, 50*time.Millisecond); {
 			m, err := s.C.Member(ctx, n)
 			switch {
 			case err != nil:
@@ -217,7 +202,7 @@ func transferLeader(ctx context.Context, s *Env) (Lift, error) {
 			if err == nil {
 				s.CountEffect(1, "leaderships transferred")
 			}
-			if !sleep(ctx, s.between(100*time.Millisecond, time.Second)) {
+			if !testbed.Sleep(ctx, s.between(100*time.Millisecond, time.Second)) {
 				return nil
 			}
 		}
@@ -232,33 +217,28 @@ func quarantine(ctx context.Context, s *Env) (Lift, error) {
 		return nil, nil
 	}
 	s.affect(n)
-	var from atomic.Int64 // offset in the node's log output at which it restarted
+	var logged func() []byte // the node's log since its restart
 	stop := background(ctx, func(ctx context.Context) error {
-		for {
-			call, cancel := context.WithTimeout(ctx, 3*time.Second)
-			_, err := s.C.Admin.Cluster().Quarantine(call, &hizov1.QuarantineRequest{Node: n.Name})
-			cancel()
-			if err == nil {
-				break
-			}
-			if !sleep(ctx, 100*time.Millisecond) {
-				return nil
-			}
+		if testbed.Await(ctx, "the quarantine", func(ctx context.Context) error {
+			_, err := s.C.Admin.Cluster().Quarantine(ctx, &hizov1.QuarantineRequest{Node: n.Name})
+			return err
+		}) != nil {
+			return nil
 		}
 		s.CountEffect(1, "nodes quarantined")
 		if err := n.Stop(syscall.SIGKILL); err != nil {
 			return err
 		}
-		from.Store(int64(len(n.LogText())))
+		logged = logSince(n)
 		return n.Start()
 	})
 	return func(ctx context.Context) error {
 		if err := stop(ctx); err != nil {
 			return err
 		}
-		if at := from.Load(); at > 0 {
-			sleep(ctx, 2*time.Second) // wait long enough to catch a node that wrongly unseals itself
-			if bytes.Contains(n.LogText()[at:], []byte("msg=unsealed")) {
+		if logged != nil {
+			testbed.Sleep(ctx, 2*time.Second) // wait long enough to catch a node that wrongly unseals itself
+			if bytes.Contains(logged(), []byte("msg=unsealed")) {
 				s.reportViolation("%s is quarantined, was started and has its keys", n.Name)
 			} else if n.Running() {
 				s.CountEffect(1, "nodes that stayed sealed")

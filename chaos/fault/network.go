@@ -112,7 +112,7 @@ func flapping(ctx context.Context, s *Env) (Lift, error) {
 			if err := s.C.Net.Set(s.name, now...); err != nil {
 				return err
 			}
-			if !sleep(ctx, s.between(100*time.Millisecond, 600*time.Millisecond)) {
+			if !testbed.Sleep(ctx, s.between(100*time.Millisecond, 600*time.Millisecond)) {
 				return nil
 			}
 		}

@@ -48,13 +48,18 @@ func (s *Env) stopNodes(sig syscall.Signal, nodes ...*testbed.Node) (Lift, error
 		errs = append(errs, s.kill(sig, n))
 	}
 	s.affect(nodes...)
+	return restart(nodes), errors.Join(errs...)
+}
+
+// restart returns a Lift that starts the nodes.
+func restart(nodes []*testbed.Node) Lift {
 	return func(context.Context) error {
 		var errs []error
 		for _, n := range nodes {
 			errs = append(errs, n.Start())
 		}
 		return errors.Join(errs...)
-	}, errors.Join(errs...)
+	}
 }
 
 // pauseLeader pauses the leader's process for longer than an election takes. When the process
@@ -64,7 +69,7 @@ func pauseLeader(ctx context.Context, s *Env) (Lift, error) {
 	s.affect(n)
 	return func(ctx context.Context) error {
 		for end := time.Now().Add(4 * time.Second); n.Paused() && time.Now().Before(end) &&
-			sleep(ctx, 50*time.Millisecond); {
+			testbed.Sleep(ctx, 50*time.Millisecond); {
 			if next := s.C.Leader(ctx); next != nil && next != n {
 				s.CountEffect(1, "leaders replaced while they stood still")
 				break
@@ -85,7 +90,7 @@ func restartStorm(ctx context.Context, s *Env) (Lift, error) {
 			if err := n.Start(); err != nil {
 				return err
 			}
-			sleep(ctx, s.between(200*time.Millisecond, 800*time.Millisecond))
+			testbed.Sleep(ctx, s.between(200*time.Millisecond, 800*time.Millisecond))
 		}
 		return nil
 	}), nil

@@ -34,7 +34,7 @@ func sealFaults() []Fault {
 
 // failSeals makes all seals fail until the returned function is called.
 func (s *Env) failSeals(ctx context.Context, mode probe.SealMode) (repair func()) {
-	sleep(ctx, 4*time.Second) // nodes that have just started are still opening their spare connections
+	testbed.Sleep(ctx, 4*time.Second) // nodes that have just started are still opening their spare connections
 	failures := func() (sum uint64) {
 		for _, n := range s.C.Nodes {
 			sum += n.Control.SealFailures()
@@ -67,7 +67,7 @@ func sealOutage(ctx context.Context, s *Env, leader *testbed.Node, mode probe.Se
 		if err := s.checkService(ctx, s.C.Nodes[i%len(s.C.Nodes)]); err != nil {
 			return err
 		}
-		sleep(ctx, time.Second)
+		testbed.Sleep(ctx, time.Second)
 	}
 	s.affect(s.C.Nodes...)
 	s.checkSymptoms(ctx)

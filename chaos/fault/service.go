@@ -72,7 +72,7 @@ func (s *Env) login(ctx context.Context, nodes ...*testbed.Node) (*client.Client
 	request := &hizov1.LoginRequest{User: engineer, Password: []byte(s.C.Password)}
 	login, err := c.Auth().Login(ctx, request)
 	// After ten password attempts, an account is limited to one attempt every ten seconds.
-	for client.IsReason(err, hizov1.ReasonRateLimited) && sleep(ctx, 10*time.Second) {
+	for client.IsReason(err, hizov1.ReasonRateLimited) && testbed.Sleep(ctx, 10*time.Second) {
 		login, err = c.Auth().Login(ctx, request)
 	}
 	if err != nil {
@@ -97,8 +97,7 @@ func (s *Env) checkService(ctx context.Context, n *testbed.Node) (err error) {
 	}
 	defer c.Close()
 	value := []byte(rand.Text())
-	if _, err := c.Secrets().Put(ctx,
-		&hizov1.PutRequest{Vault: vault, Path: "service", Fields: map[string][]byte{"f": value}}); err != nil {
+	if err := testbed.Put(ctx, c, vault, "service", "f", value); err != nil {
 		return fmt.Errorf("put: %w", err)
 	}
 	got, err := c.Secrets().Reveal(ctx, &hizov1.RevealRequest{Vault: vault, Path: "service"})

@@ -4,7 +4,6 @@ package outage_test
 
 import (
 	"context"
-	"crypto"
 	"crypto/ecdsa"
 	"crypto/elliptic"
 	"crypto/rand"
@@ -13,7 +12,6 @@ import (
 	"encoding/pem"
 	"errors"
 	"fmt"
-	"io"
 	"net"
 	"path/filepath"
 	"sync/atomic"
@@ -26,6 +24,7 @@ import (
 	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/inject"
+	"github.com/hizo/hizo/chaos/probe"
 	"github.com/hizo/hizo/cluster/clustertest"
 	"github.com/hizo/hizo/crypto/seal"
 	"github.com/hizo/hizo/crypto/seal/software"
@@ -87,69 +86,15 @@ func (f *fault) fails(ctx context.Context) bool {
 	return true
 }
 
-// faultySeal is a software seal that fails while its fault is active. Unlike a real seal, it has no
-// timeout of its own.
-type faultySeal struct {
-	seal.Seal
-	*fault
-}
-
+// openSeal returns a software seal that fails while the fault is active. Unlike a real seal, it has
+// no timeout of its own.
 func (f *fault) openSeal(_ testing.TB, dir, _ string) seal.Seal {
-	return faultySeal{must(software.Open(filepath.Join(dir, "seal"))), f}
-}
-
-func (s faultySeal) Healthy(ctx context.Context) error {
-	_, err := s.Keys(ctx)
-	return err
-}
-
-func (s faultySeal) Keys(ctx context.Context) ([]seal.Handle, error) {
-	if s.fails(ctx) {
-		return nil, seal.ErrDevice
-	}
-	return s.Seal.Keys(ctx)
-}
-
-func (s faultySeal) CreateKey(ctx context.Context, h seal.Handle) error {
-	if s.fails(ctx) {
-		return seal.ErrDevice
-	}
-	return s.Seal.CreateKey(ctx, h)
-}
-
-func (s faultySeal) DestroyKey(ctx context.Context, h seal.Handle) error {
-	if s.fails(ctx) {
-		return seal.ErrDevice
-	}
-	return s.Seal.DestroyKey(ctx, h)
-}
-
-func (s faultySeal) Wrap(ctx context.Context, h seal.Handle, plaintext, aad []byte) ([]byte, error) {
-	if s.fails(ctx) {
-		return nil, seal.ErrDevice
-	}
-	return s.Seal.Wrap(ctx, h, plaintext, aad)
-}
-
-func (s faultySeal) Unwrap(ctx context.Context, h seal.Handle, ciphertext, aad []byte) ([]byte, error) {
-	if s.fails(ctx) {
-		return nil, seal.ErrDevice
-	}
-	return s.Seal.Unwrap(ctx, h, ciphertext, aad)
-}
-
-func (s faultySeal) Identity() crypto.Signer { return faultyKey{s.Seal.Identity(), s.fault} }
-
-type faultyKey struct {
-	crypto.Signer
-	*fault
-}
-
-func (k faultyKey) Sign(random io.Reader, digest []byte, opts crypto.SignerOpts) ([]byte, error) {
-	if k.fails(context.Background()) {
-		return nil, seal.ErrDevice
-	}
-	return k.Signer.Sign(random, digest, opts)
+	return probe.Guard(must(software.Open(filepath.Join(dir, "seal"))), func(ctx context.Context) error {
+		if f.fails(ctx) {
+			return seal.ErrDevice
+		}
+		return nil
+	})
 }
 
 // network is an in-memory network whose DNS lookups can be made to fail.

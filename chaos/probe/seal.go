@@ -32,7 +32,7 @@ func (c *Control) SealFailures() uint64 { return c.sealFailures.Load() }
 // WrapSeal returns a seal that behaves like s, unless Control.SetSeal makes it fail.
 func WrapSeal(s seal.Seal) seal.Seal {
 	if c := control(); c != nil {
-		return faultySeal{s, c}
+		return Guard(s, c.enterSeal)
 	}
 	return s
 }
@@ -56,50 +56,54 @@ func (c *Control) enterSeal(ctx context.Context) error {
 	}
 }
 
+// Guard returns a seal that calls the `enter` function before each operation of s. The operation
+// fails if that function does.
+func Guard(s seal.Seal, enter func(context.Context) error) seal.Seal { return faultySeal{s, enter} }
+
 type faultySeal struct {
 	seal.Seal
-	control *Control
+	enter func(context.Context) error
 }
 
-func (s faultySeal) Identity() crypto.Signer { return faultySigner{s.Seal.Identity(), s.control} }
+func (s faultySeal) Identity() crypto.Signer { return faultySigner{s.Seal.Identity(), s.enter} }
 
 func (s faultySeal) CreateKey(ctx context.Context, h seal.Handle) error {
-	if err := s.control.enterSeal(ctx); err != nil {
+	if err := s.enter(ctx); err != nil {
 		return err
 	}
 	return s.Seal.CreateKey(ctx, h)
 }
 
 func (s faultySeal) Wrap(ctx context.Context, h seal.Handle, plaintext, aad []byte) ([]byte, error) {
-	if err := s.control.enterSeal(ctx); err != nil {
+	if err := s.enter(ctx); err != nil {
 		return nil, err
 	}
 	return s.Seal.Wrap(ctx, h, plaintext, aad)
 }
 
 func (s faultySeal) Unwrap(ctx context.Context, h seal.Handle, ciphertext, aad []byte) ([]byte, error) {
-	if err := s.control.enterSeal(ctx); err != nil {
+	if err := s.enter(ctx); err != nil {
 		return nil, err
 	}
 	return s.Seal.Unwrap(ctx, h, ciphertext, aad)
 }
 
 func (s faultySeal) DestroyKey(ctx context.Context, h seal.Handle) error {
-	if err := s.control.enterSeal(ctx); err != nil {
+	if err := s.enter(ctx); err != nil {
 		return err
 	}
 	return s.Seal.DestroyKey(ctx, h)
 }
 
 func (s faultySeal) Keys(ctx context.Context) ([]seal.Handle, error) {
-	if err := s.control.enterSeal(ctx); err != nil {
+	if err := s.enter(ctx); err != nil {
 		return nil, err
 	}
 	return s.Seal.Keys(ctx)
 }
 
 func (s faultySeal) Healthy(ctx context.Context) error {
-	if err := s.control.enterSeal(ctx); err != nil {
+	if err := s.enter(ctx); err != nil {
 		return err
 	}
 	return s.Seal.Healthy(ctx)
@@ -107,11 +111,11 @@ func (s faultySeal) Healthy(ctx context.Context) error {
 
 type faultySigner struct {
 	crypto.Signer
-	control *Control
+	enter func(context.Context) error
 }
 
 func (s faultySigner) Sign(random io.Reader, digest []byte, opts crypto.SignerOpts) ([]byte, error) {
-	if err := s.control.enterSeal(context.Background()); err != nil {
+	if err := s.enter(context.Background()); err != nil {
 		return nil, err
 	}
 	return s.Signer.Sign(random, digest, opts)

@@ -10,7 +10,6 @@ import (
 	"os"
 	"os/signal"
 	"path/filepath"
-	"strings"
 	"syscall"
 	"time"
 
@@ -29,7 +28,6 @@ type options struct {
 	duration   time.Duration
 	nodes      int
 	hsm        string
-	results    string
 	faults     string
 	disks      string
 	keep       bool
@@ -52,19 +50,11 @@ func main() {
 	flag.StringVar(&o.hsm, "hsm", "auto", "auto, softhsm or software")
 	flag.StringVar(&o.disks, "disks", "auto",
 		"fuse: simulated disks that can fail (FUSE); plain: normal disks; auto: the seed decides, if the machine has FUSE")
-	flag.StringVar(&o.results, "results", "", "append a line for each seed to this file")
-	sum := flag.String("sum", "", "run nothing, but add up the results in this file from -results")
+
 	flag.StringVar(&o.faults, "faults", "", "only these faults, separated by commas")
 	flag.BoolVar(&o.keep, "keep", false, "keep the directories of runs that passed")
 	flag.BoolVar(&o.require, "require", false, "fail if the machine can't run the testbed, instead of skipping")
 	flag.Parse()
-	if *sum != "" {
-		if err := addUp(*sum, os.Stdout); err != nil {
-			fmt.Fprintln(os.Stderr, "chaos:", err)
-			os.Exit(1)
-		}
-		return
-	}
 	os.Exit(runSeeds(o))
 }
 
@@ -93,7 +83,7 @@ func runSeeds(o options) int {
 		fmt.Println("chaos: no faults of disks: this machine gives this user no FUSE:", err)
 		o.disks = "plain"
 	}
-	for _, path := range []*string{&o.hizod, &o.hizo, &o.probed} {
+	for _, path := range []*string{&o.hizod, &o.probed} {
 		if *path == "" {
 			continue
 		}
@@ -107,7 +97,7 @@ func runSeeds(o options) int {
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGINT, syscall.SIGTERM)
 	defer stop()
 	begun, code := time.Now(), 0
-	var all total
+	var results []*result
 	for i := 0; ctx.Err() == nil && (o.total > 0 && time.Since(begun) < o.total || o.total == 0 && i < o.seeds); i++ {
 		r, err := runSeed(ctx, o, o.seed+uint64(i))
 		if err != nil {
@@ -119,27 +109,13 @@ func runSeeds(o options) int {
 			break
 		}
 		fmt.Println(r.line())
-		all.add(r)
-		for _, v := range r.Violations {
+		results = append(results, r)
+		for _, v := range r.violations {
 			fmt.Println("  VIOLATION", v)
 			code = 1
 		}
-		if o.results != "" {
-			if err := appendLine(o.results, r.json()); err != nil {
-				fmt.Fprintln(os.Stderr, "chaos:", err)
-				return 1
-			}
-		}
-	}
-	all.print(os.Stdout)
-	return code
-}
 
-func appendLine(path, line string) error {
-	f, err := os.OpenFile(path, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)
-	if err != nil {
-		return err
 	}
-	_, err = fmt.Fprintln(f, strings.TrimSpace(line))
-	return errors.Join(err, f.Close())
+	printTotals(results)
+	return code
 }

@@ -3,11 +3,8 @@ package main
 import (
 	"bytes"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
-	"maps"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -24,59 +21,6 @@ import (
 	"github.com/hizo/hizo/chaos/workload"
 )
 
-// result is the result of one chaos run.
-type result struct {
-	Seed       uint64
-	Nodes      int
-	Seconds    float64        // duration of the fault phase
-	Calls      map[string]int // number of calls, keyed by "kind/outcome"
-	Linear     int            // calls that were checked for linearizability
-	Revoked    int            // calls that were denied because their token or share was revoked
-	Refused    int            // job starts rejected because of a deleted login binding or a reused credential
-	Reread     int            // versions that were read back at the end
-	Rotated    int            // rotations that finished
-	Leased     int            // leases issued
-	Backups    int            // verified backups
-	Told       int            // watch events received
-	Resets     int            // times that a watch had to start over
-	Records    uint64         // records in the audit log
-	Notes      int            // signed audit checkpoints that were seen during the run
-	Captured   int64          // bytes of captured network traffic
-	States     int            // nodes whose states were compared at the end
-	Faults     map[string]int // how often each fault was injected
-	Took       map[string]int // how often each fault had an effect
-	Effects    map[string]int // number of effects, by fault and kind of effect
-	Topology   topology
-	Recovered  float64 // seconds until all nodes had recovered
-	Violations []string
-}
-
-func (r *result) line() string {
-	verdict := "no violation"
-	if len(r.Violations) > 0 {
-		verdict = fmt.Sprintf("%d VIOLATIONS", len(r.Violations))
-	}
-	calls := 0
-	for _, n := range r.Calls {
-		calls += n
-	}
-	var faults []string
-	for _, name := range slices.Sorted(maps.Keys(r.Faults)) {
-		faults = append(faults, fmt.Sprintf("%s %d/%d", name, r.Took[name], r.Faults[name]))
-	}
-	return fmt.Sprintf("seed %d (%s): %s; %d calls (%d in order), %d rejections after revocation, %d rejected starts, %d versions read again, %d rotations, %d leases, %d backups, %d events told (%d starts over), %d audit records, %d checkpoints, %d replicas equal, whole after %.1f s; faults that took effect: %s",
-		r.Seed, r.Topology, verdict, calls, r.Linear, r.Revoked, r.Refused, r.Reread, r.Rotated, r.Leased, r.Backups,
-		r.Told, r.Resets, r.Records, r.Notes, r.States, r.Recovered, strings.Join(faults, " "))
-}
-
-func (r *result) json() string {
-	b, err := json.Marshal(r)
-	if err != nil {
-		panic(err) // every result can be encoded
-	}
-	return string(b)
-}
-
 // runSeed creates a cluster and runs the workload while faults are injected and lifted. After the
 // last fault, all nodes must recover. Finally it checks the history, the logs and the files.
 func runSeed(ctx context.Context, o options, seed uint64) (_ *result, err error) {
@@ -84,10 +28,7 @@ func runSeed(ctx context.Context, o options, seed uint64) (_ *result, err error)
 	if err != nil {
 		return nil, err
 	}
-	if err := os.RemoveAll(dir); err != nil {
-		return nil, err
-	}
-	if err := os.MkdirAll(dir, 0o700); err != nil {
+	if err := errors.Join(os.RemoveAll(dir), os.MkdirAll(dir, 0o700)); err != nil {
 		return nil, err
 	}
 	in := o.topology(seed)
@@ -110,7 +51,7 @@ func runSeed(ctx context.Context, o options, seed uint64) (_ *result, err error)
 	if err != nil {
 		return nil, err
 	}
-	w := &workload.Workload{Record: rec, Connect: c.Client, ConnectJob: c.JobClient, Admin: c.Token(), Keys: 6}
+	w := &workload.Workload{Record: rec, Cluster: c, Keys: 6}
 	var missing *testbed.MissingError
 	if w.Redis, err = testbed.StartRedis(up, filepath.Join(dir, "redis")); err == nil {
 		defer w.Redis.Close()
@@ -120,7 +61,7 @@ func runSeed(ctx context.Context, o options, seed uint64) (_ *result, err error)
 	if err := w.Setup(up); err != nil {
 		return nil, fmt.Errorf("set-up of the workload: %w", err)
 	}
-	r := &result{Seed: seed, Topology: in, Nodes: in.Nodes, Seconds: o.duration.Seconds(), Calls: map[string]int{}}
+	r := &result{seed: seed, topology: in, checked: counts{}}
 	cli, err := c.NewCLI(c.Token())
 	if err := errors.Join(err, fault.Prepare(up, c)); err != nil {
 		return nil, fmt.Errorf("set-up of the faults: %w", err)
@@ -157,40 +98,28 @@ func runSeed(ctx context.Context, o options, seed uint64) (_ *result, err error)
 		<-done
 		return nil, err
 	}
-	r.Faults, r.Took, r.Effects = plan.Set, plan.Took, plan.Effects()
+	r.set, r.took, r.effects = plan.Set, plan.Took, plan.Effects()
 	for _, v := range plan.Violations() {
-		r.Violations = append(r.Violations, "fault: "+v)
+		r.report("fault: " + v)
 	}
 
 	// Liveness phase: once the faults are removed, the cluster must work again.
 	begun := time.Now()
 	whole, cancel := context.WithTimeout(ctx, 60*time.Second)
 	defer cancel()
-	if err := fault.Repair(whole, c); err != nil {
-		r.Violations = append(r.Violations,
-			fmt.Sprintf("liveness: the nodes could not be repaired after the faults: %v", err))
-	}
-	if err := c.AwaitHealthy(whole); err != nil {
-		r.Violations = append(r.Violations,
-			fmt.Sprintf("liveness: a minute after the last fault, some nodes don't work: %v", err))
-	}
-	r.Recovered = time.Since(begun).Seconds()
-	plan.Log("whole")
-	if err := progress(whole, rec, w.Redis != nil); err != nil {
-		r.Violations = append(r.Violations, fmt.Sprintf("liveness: %v", err))
-	}
+	r.check("liveness: the nodes could not be repaired after the faults", fault.Repair(whole, c))
+	r.check("liveness: a minute after the last fault, some nodes don't work", c.AwaitHealthy(whole))
+	r.recovered = time.Since(begun).Seconds()
+	plan.Log("recovered")
+	r.check("liveness", progress(whole, rec, w.Redis != nil))
 	plan.Log("calls of every kind succeed")
-	if err := plan.CheckRepaired(ctx, c); err != nil {
-		r.Violations = append(r.Violations, fmt.Sprintf("status after the last repair: %v", err))
-	}
+	r.check("status after the last repair", plan.CheckRepaired(ctx, c))
 	stop()
 	<-done
 	last, cancel := context.WithTimeout(ctx, 60*time.Second)
 	defer cancel()
-	if err := w.Reread(last); err != nil {
-		r.Violations = append(r.Violations, fmt.Sprintf("liveness: %v", err))
-	}
-	r.Violations = append(r.Violations, watches(last)...)
+	w.Reread(last)
+	r.report(watches(last)...)
 	events, err := rec.Close()
 	if err != nil {
 		return nil, err
@@ -198,7 +127,7 @@ func runSeed(ctx context.Context, o options, seed uint64) (_ *result, err error)
 	plan.Log("the clients have ended")
 	r.runCheckers(ctx, c, w, events, dir, capture, plan.Log)
 	plan.Log("judged")
-	if len(r.Violations) == 0 && !o.keep {
+	if len(r.violations) == 0 && !o.keep {
 		return r, errors.Join(c.Close(), os.RemoveAll(dir))
 	}
 	return r, nil
@@ -248,79 +177,60 @@ func (r *result) runCheckers(
 	ctx context.Context, c *testbed.Cluster, w *workload.Workload, events []history.Event, dir string,
 	capture *testbed.Capture, log func(string, ...any),
 ) {
-	bad := func(violations ...string) { r.Violations = append(r.Violations, violations...) }
-	for _, e := range events {
-		r.Calls[e.Kind+"/"+string(e.Outcome)]++
-		if strings.HasPrefix(e.Reason, "OTHER") {
-			bad(fmt.Sprintf("client: call %d (%s) ended with %s", e.ID, e.Kind, e.Reason))
-		}
-	}
-	var violations []string
-	r.Linear, violations = check.Linearizable(events, 2*time.Minute)
-	bad(violations...)
-	r.Revoked, violations = check.Revocation(events)
-	bad(violations...)
-	unshared, violations := check.Shares(events)
-	r.Revoked += unshared
-	bad(violations...)
-	r.Refused, violations = check.Starts(events)
-	bad(violations...)
-	bad(check.Requests(events)...)
-	bad(check.Denials(events)...)
-	r.Reread, violations = check.Durability(events)
-	bad(violations...)
-
-	log("the history is checked")
-	bad(w.CheckRotations(ctx, events)...)
-
-	r.Leased, violations = w.CheckLeases(ctx, events)
-	bad(violations...)
-
-	log("rotations and leases are checked")
-	r.Notes = len(w.Checkpoints())
 	last := uint64(0)
 	for _, e := range events {
 		last = max(last, e.Audit)
-	}
-	export, err := exportAudit(ctx, c, last)
-	if err != nil {
-		bad(fmt.Sprintf("audit: no export: %v", err))
-	} else {
-		if err := os.WriteFile(filepath.Join(dir, "audit.jsonl"), export, 0o600); err != nil {
-			bad(err.Error())
+		r.checked["calls"]++
+		if e.Outcome == history.Unknown {
+			r.checked["calls with an unknown outcome"]++
 		}
-		r.Records, violations = check.AuditLog(export, c.Trust, w.Checkpoints(), events)
-		bad(violations...)
-		r.Rotated, violations = check.Rotations(export)
-		bad(violations...)
-		r.Told, r.Resets, violations = check.Watches(export, workload.Vault, events)
-		bad(violations...)
+		if strings.HasPrefix(e.Reason, "OTHER") {
+			r.report(fmt.Sprintf("client: call %d (%s) ended with %s", e.ID, e.Kind, e.Reason))
+		}
+	}
+	r.count("calls checked for linearizability")(check.Linearizable(events, 2*time.Minute))
+	r.count("rejections after revocation")(check.Revocation(events))
+	r.count("rejections after revocation")(check.Shares(events))
+	r.count("rejected starts")(check.Starts(events))
+	r.report(check.Requests(events)...)
+	r.report(check.Denials(events)...)
+	r.count("versions read again")(check.Durability(events))
+	log("the history is checked")
+
+	r.report(w.CheckRotations(ctx, events)...)
+	r.count("leases")(w.CheckLeases(ctx, events))
+	log("rotations and leases are checked")
+
+	r.checked["checkpoints"] = len(w.Checkpoints())
+	export, err := exportAudit(ctx, c, last)
+	if r.check("audit: no export", err); err == nil {
+		r.check("audit", os.WriteFile(filepath.Join(dir, "audit.jsonl"), export, 0o600))
+		records, violations := check.AuditLog(export, c.Trust, w.Checkpoints(), events)
+		r.count("audit records")(int(records), violations)
+		r.count("rotations")(check.Rotations(export))
+		told, _, violations := check.Watches(export, workload.Vault, events)
+		r.count("watch events")(told, violations)
 	}
 	log("the audit log is checked")
-	for _, n := range c.Nodes {
-		if times := n.Crashes(); times > 0 {
-			bad(fmt.Sprintf("process: %s ended %d times by itself", n.Name, times))
-		}
-		if m := crashed.Find(n.LogText()); m != nil {
-			bad(fmt.Sprintf("process: %s crashed: %s", n.Name, m))
-		}
-		if err := n.Stop(syscall.SIGKILL); err != nil {
-			bad(fmt.Sprintf("process: %v", err))
-		}
-	}
-	if r.Captured, err = capture.Close(); err != nil {
-		bad(err.Error())
-	}
-	r.Backups, violations = check.Backups(c.Backups(), c.Trust, events)
-	bad(violations...)
+
 	data := map[string]string{}
 	for _, n := range c.Nodes {
+		if times := n.Crashes(); times > 0 {
+			r.report(fmt.Sprintf("process: %s ended %d times by itself", n.Name, times))
+		}
+		if m := crashed.Find(n.LogText()); m != nil {
+			r.report(fmt.Sprintf("process: %s crashed: %s", n.Name, m))
+		}
+		r.check("process", n.Stop(syscall.SIGKILL))
 		data[n.Name] = n.Data()
 	}
-	r.States, violations = check.States(data, filepath.Join(dir, "replicas"))
-	bad(violations...)
+	captured, err := capture.Close()
+	r.check("canary", err)
+	r.checked["MB of traffic"] = int(captured / 1e6)
+	r.count("backups")(check.Backups(c.Backups(), c.Trust, events))
+	r.count("replicas compared")(check.States(data, filepath.Join(dir, "replicas")))
 	log("the replicas are compared")
-	bad(findLeaks(w.Canaries(), c, filepath.Join(dir, "wire"))...)
+	r.report(findLeaks(w.Canaries(), c, filepath.Join(dir, "wire"))...)
 }
 
 // crashed matches the text that Go prints when a program crashes. A node must never crash, not even
@@ -347,20 +257,8 @@ func exportAudit(ctx context.Context, c *testbed.Cluster, last uint64) ([]byte, 
 		out.Reset()
 		ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
 		defer cancel()
-		stream, err := c.Admin.Audit().Export(ctx, &hizov1.ExportRequest{})
-		if err != nil {
-			return err
-		}
-		for {
-			chunk, err := stream.Recv()
-			if errors.Is(err, io.EOF) {
-				return nil
-			}
-			if err != nil {
-				return err
-			}
-			out.Write(chunk.GetData())
-		}
+		_, err = testbed.Export(ctx, c.Admin, 0, &out)
+		return err
 	})
 	return out.Bytes(), err
 }

@@ -30,6 +30,10 @@ type CLI struct {
 // NewCLI returns a CLI that runs the program Config.Hizo with the given token. If token is empty,
 // the CLI is not logged in.
 func (c *Cluster) NewCLI(token string) (*CLI, error) {
+	hizo, err := filepath.Abs(c.Hizo)
+	if err != nil {
+		return nil, err
+	}
 	dir, err := os.MkdirTemp(c.Dir, "cli-")
 	if err != nil {
 		return nil, err
@@ -38,19 +42,27 @@ func (c *Cluster) NewCLI(token string) (*CLI, error) {
 	if err = os.WriteFile(ca, c.CA, 0o600); err == nil && token != "" {
 		err = os.WriteFile(tokenFile, []byte(token+"\n"), 0o600)
 	}
-	return &CLI{Dir: dir, hizo: c.Hizo, env: []string{
-		"PATH=" + os.Getenv("PATH"), "HOME=" + dir, "HIZO_ADDRS=" + strings.Join(c.Addrs(), ","), "HIZO_CACERT=" + ca,
-		"HIZO_TOKEN_FILE=" + tokenFile,
+	return &CLI{Dir: dir, hizo: hizo, env: []string{
+		"PATH=" + filepath.Dir(hizo) + ":" + os.Getenv("PATH"), "HOME=" + dir,
+		"HIZO_ADDRS=" + strings.Join(c.Addrs(), ","), "HIZO_CACERT=" + ca, "HIZO_TOKEN_FILE=" + tokenFile,
 	}}, err
+}
+
+// Command returns a command that has the CLI's prefix, directory and environment. The directory of
+// hizo is in its PATH.
+func (c *CLI) Command(ctx context.Context, args ...string) *exec.Cmd {
+	args = slices.Concat(c.Prefix, args)
+	cmd := exec.CommandContext(ctx, args[0], args[1:]...)
+	cmd.Dir, cmd.Env = c.Dir, slices.Clone(c.env)
+	return cmd
 }
 
 // Run runs one hizo command and returns its standard output. If the command fails, the error
 // includes the command's standard error.
 func (c *CLI) Run(ctx context.Context, stdin string, args ...string) ([]byte, error) {
-	argv := slices.Concat(c.Prefix, []string{c.hizo}, args)
-	cmd := exec.CommandContext(ctx, argv[0], argv[1:]...)
+	cmd := c.Command(ctx, append([]string{c.hizo}, args...)...)
 	var stderr bytes.Buffer
-	cmd.Dir, cmd.Env, cmd.Stdin, cmd.Stderr = c.Dir, c.env, strings.NewReader(stdin), &stderr
+	cmd.Stdin, cmd.Stderr = strings.NewReader(stdin), &stderr
 	out, err := cmd.Output()
 	if err != nil {
 		err = fmt.Errorf("hizo %s: %w: %s", strings.Join(args, " "), err, bytes.TrimSpace(stderr.Bytes()))

@@ -31,7 +31,7 @@ import (
 type Config struct {
 	Dir   string // working directory; must be empty for New
 	Hizod string // path of the hizod binary
-	Hizo  string // absolute path of the hizo binary; needed only for NewCLI
+	Hizo  string // path of the hizo binary; needed only for NewCLI
 	Nodes int
 	HSM   string // "softhsm" or "software"; may also be "auto" if Loopback is set
 	// Loopback makes Launch run the nodes on 127.0.0.1, with the settings of `hizod dev`. This
@@ -194,24 +194,6 @@ func (c *Cluster) awaitResume(string) {
 	defer c.clientGate.RUnlock()
 }
 
-// Await calls the `check` function until it returns nil. If ctx is done first, Await returns the
-// function's last error.
-func Await(ctx context.Context, what string, check func(ctx context.Context) error) error {
-	for {
-		try, cancel := context.WithTimeout(ctx, 3*time.Second)
-		err := check(try)
-		cancel()
-		if err == nil {
-			return nil
-		}
-		select {
-		case <-ctx.Done():
-			return fmt.Errorf("until %s: %w: %w", what, ctx.Err(), err)
-		case <-time.After(50 * time.Millisecond):
-		}
-	}
-}
-
 // Bootstrap initializes the cluster on the first node, creates the administrator, and joins the
 // other nodes. It returns when every node is a voter and holds a key share.
 func (c *Cluster) Bootstrap(ctx context.Context) error {
@@ -264,12 +246,11 @@ func (c *Cluster) Bootstrap(ctx context.Context) error {
 		return err
 	}
 	defer anonymous.Close()
-	key := make([]byte, 32)
-	rand.Read(key)
+
 	var login *hizov1.LoginResponse
 	if err := Await(ctx, "the administrator is enrolled", func(context.Context) (err error) {
 		login, err = anonymous.Auth().Enroll(ctx, &hizov1.EnrollRequest{
-			Code: init.GetEnrollmentCode(), User: "admin", Password: []byte(c.Password), ClientKey: key,
+			Code: init.GetEnrollmentCode(), User: "admin", Password: []byte(c.Password), ClientKey: ClientKey(),
 		})
 		return err
 	}); err != nil {
@@ -363,25 +344,7 @@ func (c *Cluster) Leader(ctx context.Context) *Node {
 
 // GrowLog grows the Raft log by writing a value of size bytes to a dedicated vault.
 func (c *Cluster) GrowLog(ctx context.Context, size int) error {
-	_, err := c.Admin.Secrets().Put(ctx, &hizov1.PutRequest{
-		Vault: "ballast", Path: "zeros", Fields: map[string][]byte{"f": make([]byte, size)},
-	})
-	return err
-}
-
-// ExportSize exports the audit log starting at the given sequence number, and returns the size of
-// the export in bytes.
-func (c *Cluster) ExportSize(ctx context.Context, from uint64) (size int, err error) {
-	export, err := c.Admin.Audit().Export(ctx, &hizov1.ExportRequest{From: from})
-	for err == nil {
-		var chunk *hizov1.ExportChunk
-		chunk, err = export.Recv()
-		size += len(chunk.GetData())
-	}
-	if errors.Is(err, io.EOF) {
-		err = nil
-	}
-	return size, err
+	return Put(ctx, c.Admin, "ballast", "zeros", "f", make([]byte, size))
 }
 
 // Token returns the token of the administrator.

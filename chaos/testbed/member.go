@@ -238,21 +238,3 @@ func (c *Cluster) admit(ctx context.Context, n *Node) error {
 		return err
 	})
 }
-
-// Voters returns the nodes that the cluster lists as voters.
-func (c *Cluster) Voters(ctx context.Context) ([]*Node, error) {
-	list, err := c.Admin.Cluster().Members(ctx, &hizov1.MembersRequest{})
-	if err != nil {
-		return nil, err
-	}
-	var out []*Node
-	for _, m := range list.GetMembers() {
-		if i := slices.IndexFunc(c.Nodes, func(n *Node) bool { return n.Name == m.GetId() }); m.GetVoter() && i >= 0 {
-			out = append(out, c.Nodes[i])
-		}
-	}
-	if len(out) == 0 {
-		return nil, errors.New("the cluster has no voters")
-	}
-	return out, nil
-}

@@ -45,3 +45,9 @@ func MeasureIdle() func() float64 {
 		return min(1, (idleNow-idle)/(upNow-up)/float64(runtime.NumCPU()))
 	}
 }
+
+// MemoryMB returns one of the sizes in /proc/PID/status, such as "RssAnon", in MB (10^6 bytes).
+func MemoryMB(pid int, key string) (float64, error) {
+	kib, err := ProcValue(pid, "status", key)
+	return float64(kib<<10) / 1e6, err
+}

@@ -13,6 +13,9 @@ import (
 	"time"
 
 	"github.com/gomodule/redigo/redis"
+
+	"github.com/hizo/hizo/api/client"
+	"github.com/hizo/hizo/api/hizov1"
 )
 
 // Redis is a Redis server whose passwords the cluster rotates. It runs in the clients' network
@@ -84,6 +87,33 @@ func (r *Redis) Login(ctx context.Context, user, password string) error {
 		return err
 	}
 	return c.Close()
+}
+
+// RedisAdmin is the path at which SetUpRotation stores the credential of Redis's administrator.
+const RedisAdmin = "rotator"
+
+// SetUpRotation creates a Redis user, stores its credential as vault/path, and makes the cluster
+// rotate it. It returns the user's first password.
+func (r *Redis) SetUpRotation(ctx context.Context, c *client.Client, vault, path, user string) (string, error) {
+	first := rand.Text()
+	if _, err := r.Do(ctx, "ACL", "SETUSER", user, "on", ">"+first, "+ping"); err != nil {
+		return "", err
+	}
+	for path, fields := range map[string]map[string][]byte{
+		RedisAdmin: {"username": []byte("admin"), "password": []byte(r.Password)},
+		path:       {"username": []byte(user), "password": []byte(first)},
+	} {
+		if _, err := c.Secrets().Put(ctx, &hizov1.PutRequest{Vault: vault, Path: path, Fields: fields}); err != nil {
+			return "", err
+		}
+	}
+	_, err := c.Rotations().Set(ctx, &hizov1.SetRotationRequest{
+		Vault: vault, Path: path, Target: "redis", EverySeconds: 24 * 3600,
+		Options: map[string]string{
+			"host": RedisHost, "port": RedisPort, "tls": "disable", "admin": vault + "/" + RedisAdmin,
+		},
+	})
+	return first, err
 }
 
 // Users returns the names of all users.

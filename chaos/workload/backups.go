@@ -7,6 +7,7 @@ import (
 
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/chaos/history"
+	"github.com/hizo/hizo/chaos/testbed"
 )
 
 // backupTimeout is the timeout of one backup. `hizo status` reports a backup that timed out as
@@ -16,10 +17,7 @@ const backupTimeout = time.Minute
 // backups creates backups in a loop. In each history event, Key is the backup's name and Value is
 // its digest.
 func (w *Workload) backups(ctx context.Context) {
-	c, err := w.Connect(w.Admin)
-	if err != nil {
-		return
-	}
+	c := w.admin()
 	defer c.Close()
 	for ctx.Err() == nil {
 		e := w.Record.Begin(history.Event{Client: "backup", Kind: history.Backup})
@@ -29,10 +27,6 @@ func (w *Workload) backups(ctx context.Context) {
 		e = outcome(e, err)
 		e.Key, e.Value = r.GetName(), hex.EncodeToString(r.GetSha256())
 		w.Record.End(e)
-		select {
-		case <-ctx.Done():
-		// limit the load, because each backup copies the whole database
-		case <-time.After(500 * time.Millisecond):
-		}
+		testbed.Sleep(ctx, 500*time.Millisecond) // limit the load, because each backup copies the whole database
 	}
 }

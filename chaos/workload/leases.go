@@ -30,7 +30,7 @@ func (w *Workload) setupLeases(ctx context.Context, c *client.Client) error {
 		return nil
 	}
 	_, err := c.Leases().PutRole(ctx, &hizov1.PutLeaseRoleRequest{
-		Vault: Vault, Name: leaseRole, Kind: "redis", Admin: Vault + "/" + rotator,
+		Vault: Vault, Name: leaseRole, Kind: "redis", Admin: Vault + "/" + testbed.RedisAdmin,
 		TtlSeconds: int64(leaseTTL / time.Second), MaxTtlSeconds: 3 * int64(leaseTTL/time.Second),
 		Config: map[string]string{
 			"host": testbed.RedisHost, "port": testbed.RedisPort, "tls": "disable", "rules": "+ping",
@@ -39,11 +39,7 @@ func (w *Workload) setupLeases(ctx context.Context, c *client.Client) error {
 	if err != nil {
 		return err
 	}
-	_, err = c.Policies().PutPolicy(ctx, &hizov1.PutPolicyRequest{
-		Name: "lease",
-		Text: `permit (principal == Hizo::Workload::"` + job + `", action == Hizo::Action::"lease", resource in Hizo::Vault::"` + Vault + `");`,
-	})
-	return err
+	return testbed.Permit(ctx, c, job, "lease", Vault)
 }
 
 // leases repeatedly obtains a lease and logs in to Redis with its credentials. It then either
@@ -52,30 +48,12 @@ func (w *Workload) leases(ctx context.Context, rng *rand.Rand) {
 	if w.Redis == nil {
 		return
 	}
-	admin, err := w.Connect(w.Admin)
-	if err != nil {
-		return
-	}
-	defer admin.Close()
-	for n := 0; ctx.Err() == nil; {
-		c, err := w.login(ctx, admin, "lease", job)
-		if err != nil {
-			pause(ctx, history.Event{Outcome: history.No})
-			continue
-		}
-		for range 20 {
-			if ctx.Err() != nil {
-				break
-			}
-			w.lease(ctx, c, fmt.Sprintf("lease#%d", n), rng.IntN(3))
-			n++
-			select {
-			case <-ctx.Done():
-			case <-time.After(time.Duration(rng.IntN(200)) * time.Millisecond):
-			}
-		}
-		_ = c.Close()
-	}
+	n := 0
+	w.loopAs(ctx, "lease", job, 20, func(c *client.Client) {
+		w.lease(ctx, c, fmt.Sprintf("lease#%d", n), rng.IntN(3))
+		n++
+		testbed.Sleep(ctx, time.Duration(rng.IntN(200))*time.Millisecond)
+	})
 }
 
 // issuing wraps a lease client to capture the audit sequence number of each issued lease. The
@@ -96,16 +74,14 @@ func (i *issuing) Issue(
 func (w *Workload) lease(ctx context.Context, c *client.Client, id string, end int) {
 	service := &issuing{LeaseServiceClient: c.Leases()}
 	timed := func(kind string, f func(ctx context.Context) error) history.Event {
-		e := w.Record.Begin(history.Event{
-			Client: "lease", Principal: asJob, Kind: kind, Key: Vault + "/" + leaseRole, Token: id,
+		e := history.Event{Client: "lease", Principal: asJob, Kind: kind, Key: Vault + "/" + leaseRole, Token: id}
+		e = w.record(ctx, e, func(ctx context.Context, e *history.Event) error {
+			err := f(ctx)
+			if kind == history.Lease {
+				e.Audit = service.audit
+			}
+			return err
 		})
-		call, cancel := context.WithTimeout(ctx, callTimeout)
-		defer cancel()
-		e = outcome(e, f(call))
-		if kind == history.Lease {
-			e.Audit = service.audit
-		}
-		w.Record.End(e)
 		pause(ctx, e)
 		return e
 	}
@@ -163,16 +139,13 @@ func (w *Workload) CheckLeases(ctx context.Context, events []history.Event) (iss
 				fmt.Sprintf("lease: the user of %s, handed out by a call that had succeeded, does not log in", e.Token))
 		}
 	}
-	c, err := w.Connect(w.Admin)
-	if err != nil {
-		return issued, []string{err.Error()}
-	}
+	c := w.admin()
 	defer c.Close()
 	// The timeout must exceed one minute. If the leader died while creating a Redis user, the
 	// cluster takes that long to give up on the lease.
 	ctx, cancel := context.WithTimeout(ctx, 100*time.Second)
 	defer cancel()
-	err = testbed.Await(ctx, "all leases are over", func(ctx context.Context) error {
+	err := testbed.Await(ctx, "all leases are over", func(ctx context.Context) error {
 		list, err := c.Leases().List(ctx, &hizov1.ListLeasesRequest{})
 		for page := list; err == nil && page.GetNext() != ""; {
 			page, err = c.Leases().List(ctx, &hizov1.ListLeasesRequest{After: page.GetNext()})

@@ -38,27 +38,9 @@ func createPipeline(
 	return err
 }
 
-// runPipelines runs the pipeline in a loop. Each run logs in and fetches its variables.
+// runPipelines fetches the pipeline's variables in a loop.
 func (w *Workload) runPipelines(ctx context.Context) {
-	admin, err := w.Connect(w.Admin)
-	if err != nil {
-		return
-	}
-	defer admin.Close()
-	for ctx.Err() == nil {
-		c, err := w.login(ctx, admin, "run", runner)
-		if err != nil {
-			pause(ctx, history.Event{Outcome: history.No})
-			continue
-		}
-		for range 20 {
-			pause(ctx, w.run(ctx, c))
-			if ctx.Err() != nil {
-				break
-			}
-		}
-		_ = c.Close()
-	}
+	w.loopAs(ctx, "run", runner, 20, func(c *client.Client) { pause(ctx, w.run(ctx, c)) })
 }
 
 func (w *Workload) run(ctx context.Context, c *client.Client) history.Event {

@@ -2,7 +2,6 @@ package workload
 
 import (
 	"context"
-	"crypto/rand"
 	"crypto/sha256"
 	"encoding/hex"
 	"fmt"
@@ -18,7 +17,6 @@ import (
 
 const (
 	rotated     = "rotated"  // path of the rotated secret
-	rotator     = "rotator"  // path of the admin credential that the rotation uses
 	rotatedUser = "training" // Redis user whose password is rotated
 )
 
@@ -27,26 +25,9 @@ func (w *Workload) setupRotation(ctx context.Context, c *client.Client) error {
 	if w.Redis == nil {
 		return nil
 	}
-	first := rand.Text()
+	first, err := w.Redis.SetUpRotation(ctx, c, Vault, rotated, rotatedUser)
 	w.canary(w.Redis.Password)
 	w.canary(first)
-	if _, err := w.Redis.Do(ctx, "ACL", "SETUSER", rotatedUser, "on", ">"+first, "+ping"); err != nil {
-		return err
-	}
-	for path, fields := range map[string]map[string][]byte{
-		rotator: {"username": []byte("admin"), "password": []byte(w.Redis.Password)},
-		rotated: {"username": []byte(rotatedUser), "password": []byte(first)},
-	} {
-		if _, err := c.Secrets().Put(ctx, &hizov1.PutRequest{Vault: Vault, Path: path, Fields: fields}); err != nil {
-			return err
-		}
-	}
-	_, err := c.Rotations().Set(ctx, &hizov1.SetRotationRequest{
-		Vault: Vault, Path: rotated, Target: "redis", EverySeconds: 24 * 3600,
-		Options: map[string]string{
-			"host": testbed.RedisHost, "port": testbed.RedisPort, "tls": "disable", "admin": Vault + "/" + rotator,
-		},
-	})
 	return err
 }
 
@@ -55,10 +36,7 @@ func (w *Workload) rotations(ctx context.Context) {
 	if w.Redis == nil {
 		return
 	}
-	c, err := w.Connect(w.Admin)
-	if err != nil {
-		return
-	}
+	c := w.admin()
 	defer c.Close()
 	for ctx.Err() == nil {
 		// Also exercise dry runs, which must not change the secret or leave an extra password in
@@ -66,16 +44,14 @@ func (w *Workload) rotations(ctx context.Context) {
 		try, done := context.WithTimeout(ctx, callTimeout)
 		_, _ = c.Rotations().DryRun(try, &hizov1.RotationRequest{Vault: Vault, Path: rotated})
 		done()
-		e := w.Record.Begin(history.Event{
+		e := history.Event{
 			Client: "rotator", Kind: history.Rotate, Key: Vault + "/" + rotated, Request: client.NewRequestID(),
+		}
+		e = w.record(ctx, e, func(ctx context.Context, e *history.Event) error {
+			r, err := c.Rotations().Run(ctx, &hizov1.RunRotationRequest{Vault: Vault, Path: rotated})
+			e.Version = r.GetAttempt()
+			return err
 		})
-		call, cancel := context.WithTimeout(ctx, callTimeout)
-		r, err := c.Rotations().Run(client.WithRequestID(call, e.Request),
-			&hizov1.RunRotationRequest{Vault: Vault, Path: rotated})
-		cancel()
-		e = outcome(e, err)
-		e.Version = r.GetAttempt()
-		w.Record.End(e)
 		w.awaitIdle(ctx, c, 10*time.Second)
 		pause(ctx, e)
 	}
@@ -87,10 +63,7 @@ func (w *Workload) logins(ctx context.Context) {
 	if w.Redis == nil {
 		return
 	}
-	c, err := w.Connect(w.Admin)
-	if err != nil {
-		return
-	}
+	c := w.admin()
 	defer c.Close()
 	current := func(e history.Event) (history.Event, string) {
 		call, cancel := context.WithTimeout(ctx, callTimeout)
@@ -117,10 +90,7 @@ func (w *Workload) logins(ctx context.Context) {
 		}
 		w.Record.End(e)
 		pause(ctx, e)
-		select {
-		case <-ctx.Done():
-		case <-time.After(20 * time.Millisecond):
-		}
+		testbed.Sleep(ctx, 20*time.Millisecond)
 	}
 }
 
@@ -132,10 +102,7 @@ func (w *Workload) awaitIdle(ctx context.Context, c *client.Client, limit time.D
 		if err == nil && r.GetStage() == "idle" {
 			return true
 		}
-		select {
-		case <-ctx.Done():
-		case <-time.After(100 * time.Millisecond):
-		}
+		testbed.Sleep(ctx, 100*time.Millisecond)
 	}
 	return false
 }
@@ -150,10 +117,7 @@ func (w *Workload) CheckRotations(ctx context.Context, events []history.Event) (
 	bad := func(format string, args ...any) {
 		violations = append(violations, "rotation: "+fmt.Sprintf(format, args...))
 	}
-	c, err := w.Connect(w.Admin)
-	if err != nil {
-		return []string{err.Error()}
-	}
+	c := w.admin()
 	defer c.Close()
 	limit := time.Minute
 	if slices.ContainsFunc(events, func(e history.Event) bool { return e.Reason == hizov1.ReasonDiskFull }) {

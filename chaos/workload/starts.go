@@ -22,6 +22,7 @@ import (
 	"github.com/hizo/hizo/api/inject"
 	"github.com/hizo/hizo/chaos/check"
 	"github.com/hizo/hizo/chaos/history"
+	"github.com/hizo/hizo/chaos/testbed"
 )
 
 const (
@@ -114,14 +115,8 @@ func (w *Workload) withJWT(subject string) *hizov1.StartRequest {
 	}
 	token, _ := signed.CompactSerialize() // fails only if the JWT has more than one signature
 	return &hizov1.StartRequest{
-		Login: &hizov1.StartRequest_Jwt{Jwt: &hizov1.LoginTokenRequest{Token: token, ClientKey: clientKey()}},
+		Login: &hizov1.StartRequest_Jwt{Jwt: &hizov1.LoginTokenRequest{Token: token, ClientKey: testbed.ClientKey()}},
 	}
-}
-
-func clientKey() []byte {
-	key := make([]byte, 32)
-	_, _ = crand.Read(key)
-	return key
 }
 
 // starter is an inject.Injector that wraps the request in a Start RPC, and stores the RPC's
@@ -182,13 +177,10 @@ func (w *Workload) sweeps(ctx context.Context, seed uint64) {
 	var jobs sync.WaitGroup
 	for i := range 3 {
 		jobs.Go(func() {
-			c, err := w.ConnectJob(byte(1 + i))
-			if err != nil {
-				return
-			}
+			c := w.jobClient(byte(1 + i))
 			defer c.Close()
 			rng := rand.New(rand.NewPCG(seed, uint64(400+i)))
-			for sleep(ctx, time.Duration(rng.IntN(10))*time.Millisecond) {
+			for testbed.Sleep(ctx, time.Duration(rng.IntN(10))*time.Millisecond) {
 				s := subject.Load()
 				if s == nil {
 					continue
@@ -199,7 +191,7 @@ func (w *Workload) sweeps(ctx context.Context, seed uint64) {
 					Client: fmt.Sprint(check.Sweep, i), Principal: "workload/" + sweepJob, Token: *s,
 				}, req)
 				if e.Outcome != history.OK {
-					sleep(ctx, 100*time.Millisecond) // stay below the limit of failed logins
+					testbed.Sleep(ctx, 100*time.Millisecond) // stay below the limit of failed logins
 				}
 			}
 		})
@@ -212,10 +204,7 @@ func (w *Workload) sweeps(ctx context.Context, seed uint64) {
 // binding. Each new binding accepts a different JWT subject, so JWTs for a deleted binding never
 // become valid again.
 func (w *Workload) administer(ctx context.Context, subject *atomic.Pointer[string]) {
-	c, err := w.Connect(w.Admin)
-	if err != nil {
-		return
-	}
+	c := w.admin()
 	defer c.Close()
 	for n := 0; ctx.Err() == nil; n++ {
 		binding, old := fmt.Sprint("binding#", n), w.passingVariable(n).GetName()
@@ -223,7 +212,7 @@ func (w *Workload) administer(ctx context.Context, subject *atomic.Pointer[strin
 			return bind(ctx, c, sweepJob, binding)
 		})
 		subject.Store(&binding)
-		sleep(ctx, 200*time.Millisecond)
+		testbed.Sleep(ctx, 200*time.Millisecond)
 		w.insist(ctx, history.Unset, old, func(ctx context.Context) error {
 			_, err := c.Pipelines().SetVariables(ctx, &hizov1.SetVariablesRequest{
 				Vault: Vault, Name: check.Sweep, Unset: []string{old},
@@ -231,46 +220,38 @@ func (w *Workload) administer(ctx context.Context, subject *atomic.Pointer[strin
 			})
 			return err
 		})
-		sleep(ctx, 100*time.Millisecond)
+		testbed.Sleep(ctx, 100*time.Millisecond)
 		w.insist(ctx, history.Unbind, binding, func(ctx context.Context) error {
 			_, err := c.Issuers().DeleteBinding(ctx, &hizov1.DeleteBindingRequest{Name: sweepJob})
 			return err
 		})
-		sleep(ctx, 80*time.Millisecond)
+		testbed.Sleep(ctx, 80*time.Millisecond)
 	}
 }
 
 // insist retries a change with the same request ID until the change is acknowledged or ctx is done.
 // Waiting for the acknowledgment ensures that the change cannot take effect after a later one.
 func (w *Workload) insist(ctx context.Context, kind, what string, change func(context.Context) error) {
-	request := client.NewRequestID()
+	e := history.Event{Client: "admin", Kind: kind, Token: what, Request: client.NewRequestID()}
 	for ctx.Err() == nil {
-		e := w.Record.Begin(history.Event{Client: "admin", Kind: kind, Token: what, Request: request})
-		call, cancel := context.WithTimeout(client.WithRequestID(ctx, request), callTimeout)
-		e = outcome(e, change(call))
-		cancel()
-		if w.Record.End(e); e.Outcome == history.OK {
+		result := w.record(ctx, e, func(ctx context.Context, _ *history.Event) error { return change(ctx) })
+		if result.Outcome == history.OK {
 			return
 		}
-		pause(ctx, e)
+		pause(ctx, result)
 	}
 }
 
 // thefts starts jobs with one-time secret IDs, while simulated attackers try to use the same IDs.
 func (w *Workload) thefts(ctx context.Context, rng *rand.Rand) {
-	admin, err := w.Connect(w.Admin)
-	if err != nil {
-		return
-	}
+	admin := w.admin()
 	defer admin.Close()
 	var clients [3]*client.Client
 	for i := range clients {
-		if clients[i], err = w.ConnectJob(byte(11 + i)); err != nil {
-			return
-		}
+		clients[i] = w.jobClient(byte(11 + i))
 		defer clients[i].Close()
 	}
-	for n := 0; sleep(ctx, 200*time.Millisecond); n++ {
+	for n := 0; testbed.Sleep(ctx, 200*time.Millisecond); n++ {
 		call, cancel := context.WithTimeout(ctx, callTimeout)
 		id, err := admin.Identities().CreateSecretID(call, &hizov1.CreateSecretIDRequest{Workload: runner})
 		cancel()
@@ -293,46 +274,32 @@ func (w *Workload) steal(ctx context.Context, clients [3]*client.Client, name, s
 		}})
 	}
 	var thief sync.WaitGroup
-	thief.Go(func() { start(1, "", clientKey()) })
-	key := clientKey()
+	thief.Go(func() { start(1, "", testbed.ClientKey()) })
+	key := testbed.ClientKey()
 	owner, token := start(0, "", key)
 	thief.Wait()
 	if rng.IntN(2) == 0 {
 		start(2, owner.Request, key)
 	} else {
-		start(2, "", clientKey())
+		start(2, "", testbed.ClientKey())
 	}
 	if token == "" {
 		return
 	}
 	// Check that the attackers' attempts did not revoke the owner's token.
-	if c, err := w.Connect(token); err == nil {
-		w.run(ctx, c)
-		_ = c.Close()
-	}
+	c := w.connect(token)
+	defer c.Close()
+	w.run(ctx, c)
 }
 
 // StartBurstJob starts one job of a burst, with a new client. The `host` argument selects the job's
 // source IP address.
 func (w *Workload) StartBurstJob(ctx context.Context, host byte) error {
-	c, err := w.ConnectJob(host)
-	if err != nil {
-		return err
-	}
+	c := w.jobClient(host)
 	defer c.Close()
 	e := history.Event{Client: burst, Principal: "workload/" + burstJob, Token: burst}
 	if e, _ = w.start(ctx, c, e, w.withJWT(burst)); e.Outcome != history.OK {
 		return errors.New(e.Reason)
 	}
 	return nil
-}
-
-// sleep waits for d. It returns false if ctx has ended.
-func sleep(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-ctx.Done():
-		return false
-	case <-time.After(d):
-		return true
-	}
 }

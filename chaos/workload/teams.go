@@ -12,6 +12,7 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/chaos/check"
 	"github.com/hizo/hizo/chaos/history"
+	"github.com/hizo/hizo/chaos/testbed"
 )
 
 // The run has two teams, each with a delegated vault. givingTeam shares a secret with the job of
@@ -48,10 +49,7 @@ func (w *Workload) setupTeams(ctx context.Context, c *client.Client) (err error)
 
 // shares repeatedly adds and removes a share, while the jobs of the receiving team keep using it.
 func (w *Workload) shares(ctx context.Context, rng *rand.Rand) {
-	lead, err := w.Connect(w.leads[givingTeam])
-	if err != nil {
-		return
-	}
+	lead := w.connect(w.leads[givingTeam])
 	defer lead.Close()
 	var jobs sync.WaitGroup
 	defer jobs.Wait()
@@ -65,28 +63,25 @@ func (w *Workload) shares(ctx context.Context, rng *rand.Rand) {
 			_, err := lead.Vaults().AddShare(ctx, request)
 			return err
 		})
-		sleep(ctx, time.Duration(100+rng.IntN(400))*time.Millisecond)
+		testbed.Sleep(ctx, time.Duration(100+rng.IntN(400))*time.Millisecond)
 		w.insist(ctx, history.Unshare, id, func(ctx context.Context) error {
 			_, err := lead.Vaults().RemoveShare(ctx, request)
 			return err
 		})
-		sleep(ctx, 200*time.Millisecond)
+		testbed.Sleep(ctx, 200*time.Millisecond)
 	}
 }
 
 // useShare injects the shared secret in a loop, as the job of the receiving team.
 func (w *Workload) useShare(ctx context.Context) {
-	lead, err := w.Connect(w.leads[receivingTeam])
-	if err != nil {
-		return
-	}
+	lead := w.connect(w.leads[receivingTeam])
 	defer lead.Close()
-	for sleep(ctx, 30*time.Millisecond) {
+	for testbed.Sleep(ctx, 30*time.Millisecond) {
 		c, err := w.login(ctx, lead, check.ShareUser, receivingJob)
 		if err != nil {
 			continue
 		}
-		for n := 0; n < 100 && sleep(ctx, 20*time.Millisecond); n++ {
+		for n := 0; n < 100 && testbed.Sleep(ctx, 20*time.Millisecond); n++ {
 			w.injectSecret(ctx, c, history.Event{
 				Client: check.ShareUser, Principal: "workload/" + receivingJob, Kind: history.Inject, Key: sharedSecret,
 			})

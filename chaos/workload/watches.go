@@ -41,11 +41,7 @@ func (w *Workload) StartWatches(ctx context.Context) (finish func(context.Contex
 	ended := map[string]chan struct{}{}
 	begun := make(chan struct{})
 	for name, cfg := range w.watchers() {
-		c, err := w.Connect(w.Admin)
-		if err != nil {
-			stop()
-			return nil, err
-		}
+		c := w.admin()
 		done := make(chan struct{})
 		ended[name] = done
 		all.Go(func() {
@@ -64,10 +60,7 @@ func (w *Workload) StartWatches(ctx context.Context) (finish func(context.Contex
 	return func(ctx context.Context) (violations []string) {
 		defer all.Wait()
 		defer stop()
-		c, err := w.Connect(w.Admin)
-		if err != nil {
-			return []string{err.Error()}
-		}
+		c := w.admin()
 		defer c.Close()
 		// Write the marker secret, and then read it back. The run exports the audit log only up to
 		// the last read, so this read ensures that the export includes the write.

@@ -3,10 +3,12 @@
 package workload
 
 import (
+	"cmp"
 	"context"
 	crand "crypto/rand"
 	"errors"
 	"fmt"
+	"maps"
 	"math/rand/v2"
 	"slices"
 	"strings"
@@ -47,15 +49,10 @@ const passwordTimeout = 2 * time.Minute
 
 // Workload runs clients until their context ends.
 type Workload struct {
-	Record *history.Recorder
-	// Connect returns a client with this token, or an unauthenticated client if token is empty.
-	Connect func(token string) (*client.Client, error)
-	// ConnectJob returns a client for a job. The `host` argument selects the source IP address.
-	// Clients with different addresses have separate rate limits for failed logins.
-	ConnectJob func(host byte) (*client.Client, error)
-	Admin      string // token of a user with the SecurityEngineer role
-	Keys       int
-	Redis      *testbed.Redis // nil disables rotations and leases
+	Record  *history.Recorder
+	Cluster *testbed.Cluster
+	Keys    int
+	Redis   *testbed.Redis // nil disables rotations and leases
 
 	mark   string            // prefix of all written values
 	signer jose.Signer       // signs the JWTs of jobs
@@ -66,14 +63,30 @@ type Workload struct {
 	notes    map[string]bool
 }
 
+// connect returns a client with this token, or an unauthenticated client if token is empty.
+func (w *Workload) connect(token string) *client.Client { return must(w.Cluster.Client(token)) }
+
+// admin returns a new client of the administrator.
+func (w *Workload) admin() *client.Client { return w.connect(w.Cluster.Token()) }
+
+// jobClient returns a client for a job. The `host` argument selects the source IP address. Clients
+// with different addresses have separate rate limits for failed logins.
+func (w *Workload) jobClient(host byte) *client.Client { return must(w.Cluster.JobClient(host)) }
+
+// must panics on an error. Creating a client fails only if its configuration is invalid, and a run
+// that went on without the client would check less than it claims.
+func must(c *client.Client, err error) *client.Client {
+	if err != nil {
+		panic(err)
+	}
+	return c
+}
+
 // Setup creates the secrets, users and access rules that the clients need. Call it before injecting
 // faults.
 func (w *Workload) Setup(ctx context.Context) error {
 	w.notes, w.mark = map[string]bool{}, crand.Text()
-	c, err := w.Connect(w.Admin)
-	if err != nil {
-		return err
-	}
+	c := w.admin()
 	defer c.Close()
 	if _, err := c.Vaults().CreateVault(ctx, &hizov1.CreateVaultRequest{Name: Vault}); err != nil {
 		return err
@@ -104,11 +117,7 @@ func (w *Workload) Setup(ctx context.Context) error {
 	if err := w.setupTeams(ctx, c); err != nil {
 		return err
 	}
-	_, err = c.Policies().PutPolicy(ctx, &hizov1.PutPolicyRequest{
-		Name: "job",
-		Text: `permit (principal == Hizo::Workload::"` + job + `", action == Hizo::Action::"inject", resource in Hizo::Vault::"` + Vault + `");`,
-	})
-	return err
+	return testbed.Permit(ctx, c, job, "inject", Vault)
 }
 
 // password is the password of the test user whose tokens are revoked during a run. Hard-coding it
@@ -128,11 +137,7 @@ func (w *Workload) Canaries() []string {
 func (w *Workload) Checkpoints() []string {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	var out []string
-	for n := range w.notes {
-		out = append(out, n)
-	}
-	return out
+	return slices.Collect(maps.Keys(w.notes))
 }
 
 func (w *Workload) value() string { return w.mark + crand.Text() }
@@ -174,6 +179,23 @@ func (w *Workload) Run(ctx context.Context, seed uint64) {
 	wg.Wait()
 }
 
+// record makes one call and records it. The call has the timeout callTimeout, and e's request ID if
+// e has one. The `call` function stores the call's results in the event.
+func (w *Workload) record(
+	ctx context.Context, e history.Event, call func(context.Context, *history.Event) error,
+) history.Event {
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+	if e.Request != "" {
+		ctx = client.WithRequestID(ctx, e.Request)
+	}
+	e = w.Record.Begin(e)
+	err := call(ctx, &e)
+	e = outcome(e, err)
+	w.Record.End(e)
+	return e
+}
+
 // outcome returns the event e with its Outcome and Reason set according to the call's error.
 func outcome(e history.Event, err error) history.Event {
 	var unknown *client.UnknownOutcomeError
@@ -185,16 +207,12 @@ func outcome(e history.Event, err error) history.Event {
 		e.Outcome, e.Reason = history.Unknown, "UNKNOWN_OUTCOME"
 	case errors.As(err, &known):
 		e.Outcome, e.Reason = history.No, known.Reason
+		reads := e.Kind == history.Reveal || e.Kind == history.UseOf || e.Kind == history.Inject
+		if reads && e.Reason == hizov1.ReasonNotFound {
+			e.Outcome = history.OK // "not found" is a valid result of a read
+		}
 	default:
 		e.Outcome, e.Reason = history.No, "OTHER: "+err.Error()
-	}
-	return e
-}
-
-// readOutcome is like outcome, for reads, where "not found" is a valid result.
-func readOutcome(e history.Event, err error) history.Event {
-	if e = outcome(e, err); e.Reason == hizov1.ReasonNotFound {
-		e.Outcome = history.OK
 	}
 	return e
 }
@@ -202,7 +220,7 @@ func readOutcome(e history.Event, err error) history.Event {
 // pause backs off briefly after a failed call, so that a client does not spin on errors.
 func pause(ctx context.Context, e history.Event) {
 	if e.Outcome != history.OK {
-		sleep(ctx, 30*time.Millisecond)
+		testbed.Sleep(ctx, 30*time.Millisecond)
 	}
 }
 
@@ -213,10 +231,7 @@ func (w *Workload) key(rng *rand.Rand) (path, key string) {
 
 // runRegisterOps repeats puts, compare-and-sets and reveals of random secrets.
 func (w *Workload) runRegisterOps(ctx context.Context, name string, rng *rand.Rand) {
-	c, err := w.Connect(w.Admin)
-	if err != nil {
-		return
-	}
+	c := w.admin()
 	defer c.Close()
 	seen := map[string]uint32{}
 	for ctx.Err() == nil {
@@ -234,13 +249,11 @@ func (w *Workload) runRegisterOps(ctx context.Context, name string, rng *rand.Ra
 				e.Kind, e.CAS = history.CAS, seen[key]
 				req.Cas = &e.CAS
 			}
-			e = w.Record.Begin(e)
-			call, cancel := context.WithTimeout(ctx, callTimeout)
-			r, err := c.Secrets().Put(client.WithRequestID(call, e.Request), req)
-			cancel()
-			e = outcome(e, err)
-			e.Version = r.GetVersion()
-			w.Record.End(e)
+			e = w.record(ctx, e, func(ctx context.Context, e *history.Event) error {
+				r, err := c.Secrets().Put(ctx, req)
+				e.Version = r.GetVersion()
+				return err
+			})
 		}
 		if e.Version != 0 {
 			seen[key] = e.Version
@@ -249,23 +262,18 @@ func (w *Workload) runRegisterOps(ctx context.Context, name string, rng *rand.Ra
 	}
 }
 
+// reveal reads the version e.Version of a secret, or the current version if e.Version is 0.
 func (w *Workload) reveal(ctx context.Context, c *client.Client, e history.Event, path string) history.Event {
-	e = w.Record.Begin(e)
-	call, cancel := context.WithTimeout(ctx, callTimeout)
-	defer cancel()
-	r, err := c.Secrets().Reveal(call, &hizov1.RevealRequest{Vault: Vault, Path: path})
-	e = readOutcome(e, err)
-	e.Version, e.Value, e.Audit = r.GetVersion(), string(r.GetFields()["v"]), r.GetAuditSequence()
-	w.Record.End(e)
-	return e
+	return w.record(ctx, e, func(ctx context.Context, e *history.Event) error {
+		r, err := c.Secrets().Reveal(ctx, &hizov1.RevealRequest{Vault: Vault, Path: path, Version: e.Version})
+		e.Version, e.Value, e.Audit = cmp.Or(e.Version, r.GetVersion()), string(r.GetFields()["v"]), r.GetAuditSequence()
+		return err
+	})
 }
 
 // Reread reads back every secret version that the cluster is required to have kept.
-func (w *Workload) Reread(ctx context.Context) error {
-	c, err := w.Connect(w.Admin)
-	if err != nil {
-		return err
-	}
+func (w *Workload) Reread(ctx context.Context) {
+	c := w.admin()
 	defer c.Close()
 	var keys sync.WaitGroup
 	for i := range w.Keys {
@@ -275,42 +283,37 @@ func (w *Workload) Reread(ctx context.Context) error {
 				Client: "reread", Principal: asAdmin, Kind: history.Reveal, Key: Vault + "/" + path,
 			}, path)
 			for version := e.Version; version > 0 && version+fsm.MaxVersions > e.Version+1; version-- {
-				one := w.Record.Begin(history.Event{
+				w.reveal(ctx, c, history.Event{
 					Client: "reread", Principal: asAdmin, Kind: history.Reread, Key: e.Key, Version: version,
-				})
-				call, cancel := context.WithTimeout(ctx, callTimeout)
-				r, err := c.Secrets().Reveal(call, &hizov1.RevealRequest{Vault: Vault, Path: path, Version: version})
-				cancel()
-				one = outcome(one, err)
-				one.Value, one.Audit = string(r.GetFields()["v"]), r.GetAuditSequence()
-				w.Record.End(one)
+				}, path)
 			}
 		})
 	}
 	keys.Wait()
-	return nil
 }
 
-// injects repeatedly logs in with a one-time secret ID and fetches a secret with the Inject API
-// call. That call returns values encrypted to the client's keys.
+// injects repeatedly fetches a secret with the Inject API call. That call returns values encrypted
+// to the client's keys.
 func (w *Workload) injects(ctx context.Context, name string, rng *rand.Rand) {
-	admin, err := w.Connect(w.Admin)
-	if err != nil {
-		return
-	}
+	w.loopAs(ctx, name, job, 50, func(c *client.Client) {
+		_, key := w.key(rng)
+		pause(ctx, w.injectSecret(ctx, c, history.Event{Client: name, Principal: asJob, Kind: history.Inject, Key: key}))
+	})
+}
+
+// loopAs calls the `do` function with a client of the workload until ctx is done. It logs in again
+// after the given number of calls.
+func (w *Workload) loopAs(ctx context.Context, name, workload string, calls int, do func(*client.Client)) {
+	admin := w.admin()
 	defer admin.Close()
 	for ctx.Err() == nil {
-		c, err := w.login(ctx, admin, name, job)
+		c, err := w.login(ctx, admin, name, workload)
 		if err != nil {
 			pause(ctx, history.Event{Outcome: history.No})
 			continue
 		}
-		for range 50 {
-			if ctx.Err() != nil {
-				break
-			}
-			_, key := w.key(rng)
-			pause(ctx, w.injectSecret(ctx, c, history.Event{Client: name, Principal: asJob, Kind: history.Inject, Key: key}))
+		for i := 0; i < calls && ctx.Err() == nil; i++ {
+			do(c)
 		}
 		_ = c.Close()
 	}
@@ -324,20 +327,17 @@ func (w *Workload) login(ctx context.Context, admin *client.Client, name, worklo
 	if err != nil {
 		return nil, err
 	}
-	anonymous, err := w.Connect("")
-	if err != nil {
-		return nil, err
-	}
+	anonymous := w.connect("")
 	defer anonymous.Close()
 	e := w.Record.Begin(history.Event{Client: name, Kind: history.Login})
 	login, err := anonymous.Auth().LoginWorkload(ctx, &hizov1.LoginWorkloadRequest{
-		Workload: workload, SecretId: id.GetSecretId(), ClientKey: clientKey(),
+		Workload: workload, SecretId: id.GetSecretId(), ClientKey: testbed.ClientKey(),
 	})
 	w.Record.End(outcome(e, err))
 	if err != nil {
 		return nil, err
 	}
-	return w.Connect(login.GetToken())
+	return w.connect(login.GetToken()), nil
 }
 
 // inject makes one Inject call and decrypts the result. The `value` callback extracts the secret
@@ -353,7 +353,7 @@ func (w *Workload) inject(ctx context.Context, c *client.Client, e history.Event
 	call, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	r, err := c.Secrets().Inject(call, request)
-	if e = readOutcome(e, err); err == nil {
+	if e = outcome(e, err); err == nil {
 		var v secret.Bytes
 		from, err := inject.NewReceiver(key, r.GetResponseKey())
 		if err == nil {
@@ -386,10 +386,7 @@ func (w *Workload) injectSecret(ctx context.Context, c *client.Client, e history
 // revocations logs a user in, shares the token between two clients, and revokes it while they keep
 // using it.
 func (w *Workload) revocations(ctx context.Context, rng *rand.Rand) {
-	anonymous, err := w.Connect("")
-	if err != nil {
-		return
-	}
+	anonymous := w.connect("")
 	defer anonymous.Close()
 	for n := 0; ctx.Err() == nil; n++ {
 		id := fmt.Sprintf("sec#%d", n)
@@ -408,20 +405,14 @@ func (w *Workload) revocations(ctx context.Context, rng *rand.Rand) {
 }
 
 func (w *Workload) useAndRevoke(ctx context.Context, id, token string, use time.Duration, seed uint64) {
-	c, err := w.Connect(token)
-	if err != nil {
-		return
-	}
+	c := w.connect(token)
 	defer c.Close()
 	ctx, end := context.WithCancel(ctx)
 	defer end()
 	var users sync.WaitGroup
 	for i := range 2 {
 		users.Go(func() {
-			c, err := w.Connect(token) // a separate client, which may use a different node than the revoking client
-			if err != nil {
-				return
-			}
+			c := w.connect(token) // a separate client, which may use a different node than the revoking client
 			defer c.Close()
 			rng := rand.New(rand.NewPCG(seed, uint64(i)))
 			for ctx.Err() == nil {
@@ -432,19 +423,13 @@ func (w *Workload) useAndRevoke(ctx context.Context, id, token string, use time.
 			}
 		})
 	}
-	select {
-	case <-ctx.Done():
-	case <-time.After(use):
-	}
-	e := w.Record.Begin(history.Event{Client: "sec", Kind: history.Revoke, Token: id, Request: client.NewRequestID()})
-	call, cancel := context.WithTimeout(ctx, callTimeout)
-	_, err = c.Auth().Logout(client.WithRequestID(call, e.Request), &hizov1.LogoutRequest{})
-	cancel()
-	w.Record.End(outcome(e, err))
-	select {
-	case <-ctx.Done():
-	case <-time.After(300 * time.Millisecond):
-	}
+	testbed.Sleep(ctx, use)
+	e := history.Event{Client: "sec", Kind: history.Revoke, Token: id, Request: client.NewRequestID()}
+	w.record(ctx, e, func(ctx context.Context, _ *history.Event) error {
+		_, err := c.Auth().Logout(ctx, &hizov1.LogoutRequest{})
+		return err
+	})
+	testbed.Sleep(ctx, 300*time.Millisecond)
 	end()
 	users.Wait()
 }
@@ -452,10 +437,7 @@ func (w *Workload) useAndRevoke(ctx context.Context, id, token string, use time.
 // witness polls the cluster for its latest signed audit checkpoint, and saves each one for
 // Workload.Checkpoints.
 func (w *Workload) witness(ctx context.Context) {
-	c, err := w.Connect(w.Admin)
-	if err != nil {
-		return
-	}
+	c := w.admin()
 	defer c.Close()
 	for ctx.Err() == nil {
 		call, cancel := context.WithTimeout(ctx, callTimeout)
@@ -466,9 +448,6 @@ func (w *Workload) witness(ctx context.Context) {
 			w.notes[r.GetCheckpoint()] = true
 			w.mu.Unlock()
 		}
-		select {
-		case <-ctx.Done():
-		case <-time.After(time.Second):
-		}
+		testbed.Sleep(ctx, time.Second)
 	}
 }

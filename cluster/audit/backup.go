@@ -1,13 +1,11 @@
 package audit
 
 import (
-	"bytes"
 	"encoding/hex"
 	"errors"
 	"fmt"
 	"io"
 	"maps"
-	"slices"
 	"strings"
 
 	"golang.org/x/mod/sumdb/tlog"
@@ -34,6 +32,25 @@ func (b *BackupReport) OwnCheckpoint() []byte {
 		return nil
 	}
 	return b.Root
+}
+
+// CheckCheckpoint verifies the signatures that the backup's members made on a checkpoint from
+// outside the backup. It ignores other signatures, because members can change in between. It
+// returns a warning if there are only such signatures.
+func (b *BackupReport) CheckCheckpoint(n Note) (warning string, err error) {
+	warning = "the checkpoint is not verified, because none of the backup's members has signed it"
+	for _, key := range b.State.Signers {
+		for _, s := range n.Signatures {
+			if s.Key != KeyHint(key) {
+				continue
+			}
+			if err := CheckSignature(key, n.Text(), s); err != nil {
+				return "", fmt.Errorf("the signature of %q %w", s.Node, err)
+			}
+			warning = ""
+		}
+	}
+	return warning, nil
 }
 
 // VerifyBackup reads a whole backup and verifies it offline, without any secret key. A backup is
@@ -183,147 +200,4 @@ func NoteOfLink(origin string, link backup.Link) (Note, error) {
 		n.Signatures = append(n.Signatures, sig)
 	}
 	return n, nil
-}
-
-// Limits on the signers. They bound memory, because a record adds a signer before any checkpoint
-// has proven it.
-const (
-	maxMembers      = 1000
-	maxMemberDetail = 4 << 10 // bytes
-)
-
-// applyMembership updates the set of signers if r is a membership record.
-func (s *State) applyMembership(r Record, hash tlog.Hash, live Signers) error {
-	if r.Outcome != outcomeOK || r.Detail == detailDuplicate {
-		return nil
-	}
-	switch r.Action {
-	case actionGenesis, actionApprove, actionRemove, actionRestore:
-	case actionRecover:
-		return s.applyRecovery(r, hash, live)
-	default:
-		return nil
-	}
-	cluster, node, key, restore, err := parseSigner(r.Action, r.Detail)
-	if err != nil || cluster != s.Cluster || len(r.Detail) > maxMemberDetail {
-		return errors.New("a membership record names no valid member")
-	}
-	if len(live) >= maxMembers && r.Action == actionApprove {
-		return fmt.Errorf("the cluster would have more than %d members", maxMembers)
-	}
-	switch r.Action {
-	case actionRemove:
-		delete(live, node)
-		if slices.Contains(s.Restores, hash) {
-			// The trust file lists the hash of this member removal, so the removal needs no
-			// signatures. Update the signers now, instead of at the next checkpoint.
-			s.Signers, s.removal = maps.Clone(live), nil
-		} else {
-			s.removal = &hash
-		}
-		return nil
-	case actionGenesis:
-		if r.Seq != 0 {
-			return errors.New("there is a second genesis record")
-		}
-		if hash != s.Genesis {
-			return errors.New("the first record is not the trusted one")
-		}
-	case actionRestore:
-		if !slices.Contains(s.Restores, hash) {
-			return fmt.Errorf("it says that the cluster was restored from a backup, which no earlier record can prove: "+
-				"if that is true, use the trust file that hizod restore printed, which ends in %s",
-				hex.EncodeToString(hash[:]))
-		}
-		clear(live)
-		s.Restore = restore
-	}
-	live[node] = key
-	if r.Action != actionApprove {
-		// The trust file lists the hashes of genesis and restore records, so these records need no
-		// signatures. Update the signers now, instead of at the next checkpoint.
-		s.Signers = maps.Clone(live)
-	}
-	return nil
-}
-
-// checkQuorum checks that a majority of s.Signers signed the checkpoint n. After a member removal,
-// too few of those signers may remain to form a majority. In that case, checkQuorum instead
-// requires the trust file to list the hash of the removal record.
-func (s *State) checkQuorum(n Note, live Signers) error {
-	err := n.CheckSignatures(s.Signers, live)
-	if err == nil || s.removal == nil || n.CheckSignatures(live, nil) != nil {
-		s.removal = nil
-		return err
-	}
-	left := 0
-	for node, key := range s.Signers {
-		if bytes.Equal(live[node], key) {
-			left++
-		}
-	}
-	if left*2 > len(s.Signers) {
-		return err
-	}
-	return fmt.Errorf("%w. So many members were removed that the others can't confirm it (docs/operate/backup.md): if that is true, append %s to "+
-		"the line of the trust file, after a space", err, hex.EncodeToString(s.removal[:]))
-}
-
-// applyRecovery handles the record of a recovery from quorum loss, which removed a majority of the
-// members. The lost members cannot sign that change, so the trust file must list the record's hash.
-func (s *State) applyRecovery(r Record, hash tlog.Hash, live Signers) error {
-	if !slices.Contains(s.Restores, hash) {
-		return fmt.Errorf("it says that most nodes were lost permanently and that the cluster continued without them (%s), which the other nodes can't "+
-			"prove: if that is true (docs/operate/disaster-recovery.md), append %s to the line of the trust file, after a space",
-			r.Detail, hex.EncodeToString(hash[:]))
-	}
-	first, _, _ := strings.Cut(r.Detail, " ")
-	names, ok := strings.CutPrefix(first, "abandoned=")
-	if !ok || names == "" {
-		return ErrLeaf
-	}
-	for node := range strings.SplitSeq(names, ",") {
-		delete(live, node)
-	}
-	if len(live) == 0 {
-		return ErrLeaf
-	}
-	// the trust file lists this recovery, so the set of signers changes immediately
-	s.Signers = maps.Clone(live)
-	return nil
-}
-
-// parseSigner parses the Detail field of a membership record, which has the form "cluster=HEX
-// node=ID key=BASE64". For a restore record, it also returns the ID of the restore.
-func parseSigner(action, detail string) (cluster, node string, key []byte, restore string, err error) {
-	if action != actionRestore {
-		cluster, node, key, err = parseMember(detail)
-		return cluster, node, key, "", err
-	}
-	fields := strings.SplitN(detail, " ", 5)
-	if len(fields) != 5 {
-		return "", "", nil, "", ErrLeaf
-	}
-	if cluster, node, key, err = parseMember(strings.Join(fields[:3], " ")); err != nil {
-		return "", "", nil, "", err
-	}
-	restore, ok := strings.CutPrefix(fields[3], "origin="+Origin(cluster)+"/")
-	if !ok || restore == "" || strings.ContainsAny(restore, "/\n") {
-		return "", "", nil, "", ErrLeaf
-	}
-	return cluster, node, key, restore, nil
-}
-
-// Origin returns the name of the audit log as of state s. The name is the first line of each later
-// checkpoint.
-func (s State) Origin() string {
-	if s.Restore != "" {
-		return Origin(s.Cluster) + "/" + s.Restore
-	}
-	return Origin(s.Cluster)
-}
-
-// ParseCheckpoint reads a signed checkpoint from a file and ignores white space around it.
-func ParseCheckpoint(text []byte) (Note, error) {
-	return ParseNote(string(append(bytes.TrimSpace(text), '\n')))
 }

@@ -169,3 +169,8 @@ func (n Note) CheckSignatures(signers, newer Signers) error {
 	}
 	return nil
 }
+
+// ParseCheckpoint reads a signed checkpoint from a file and ignores white space around it.
+func ParseCheckpoint(text []byte) (Note, error) {
+	return ParseNote(string(append(bytes.TrimSpace(text), '\n')))
+}

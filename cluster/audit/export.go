@@ -202,7 +202,7 @@ type Trust struct {
 	// Restores lists the hashes of the audit records of membership changes that a majority of the
 	// previous members could not sign. The verifier trusts these records anyway. Such a change is a
 	// restore from a backup, a recovery from quorum loss, or a member removal that leaves too few
-	// members for a majority.
+	// members for a majority, together with the unsigned changes that precede it.
 	Restores []tlog.Hash
 }
 

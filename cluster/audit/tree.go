@@ -1,6 +1,10 @@
 package audit
 
-import "golang.org/x/mod/sumdb/tlog"
+import (
+	"crypto/sha256"
+
+	"golang.org/x/mod/sumdb/tlog"
+)
 
 // tree is a Merkle tree (RFC 6962, section 2.1) to which leaf hashes are appended. It keeps only
 // the roots of its complete subtrees: one for each set bit of size, the largest first.
@@ -32,7 +36,4 @@ func (t *tree) root() tlog.Hash {
 }
 
 // emptyRoot is the SHA-256 of the empty string.
-var emptyRoot = tlog.Hash{
-	0xe3, 0xb0, 0xc4, 0x42, 0x98, 0xfc, 0x1c, 0x14, 0x9a, 0xfb, 0xf4, 0xc8, 0x99, 0x6f, 0xb9, 0x24,
-	0x27, 0xae, 0x41, 0xe4, 0x64, 0x9b, 0x93, 0x4c, 0xa4, 0x95, 0x99, 0x1b, 0x78, 0x52, 0xb8, 0x55,
-}
+var emptyRoot tlog.Hash = sha256.Sum256(nil)

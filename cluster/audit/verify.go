@@ -4,14 +4,13 @@ import (
 	"bufio"
 	"bytes"
 	"crypto/sha256"
-	"encoding/base64"
 	"encoding/hex"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
 	"maps"
-	"strings"
+	"slices"
 	"time"
 
 	"golang.org/x/mod/sumdb/tlog"
@@ -48,15 +47,23 @@ type State struct {
 	// Origin).
 	Restore string `json:"restore,omitempty"`
 
-	// removal is the hash of the most recent audit record that removed a member, if that record
-	// follows the newest checkpoint. It is nil if there is no such record, or if the trust file
-	// already lists the hash.
-	removal *tlog.Hash
+	// unsigned holds the membership changes after the newest checkpoint that the trust file does not
+	// list. It is cut off at maxRestores, because a trust file could not list more.
+	unsigned []unsignedChange
 }
 
 // InitialState returns the state before the first record.
 func (t Trust) InitialState() State {
 	return State{Cluster: t.Cluster, Genesis: t.Genesis, Signers: Signers{}, Restores: t.Restores}
+}
+
+// Origin returns the name of the audit log as of state s. The name is the first line of each later
+// checkpoint.
+func (s State) Origin() string {
+	if s.Restore != "" {
+		return Origin(s.Cluster) + "/" + s.Restore
+	}
+	return Origin(s.Cluster)
 }
 
 // Report is the result of a successful verification.
@@ -81,22 +88,26 @@ const maxLine = 4 << 20
 // Header.Start may then begin at any record, and Report.First holds that record's sequence number.
 // If `from` is any other state, the export must continue from that state without a gap.
 func Verify(r io.Reader, from State) (Report, error) {
-	return VerifyWithProgress(r, from, func(State) error { return nil })
+	return newVerifier(r, from).run()
 }
 
 // VerifyWithProgress is like Verify, but calls the `reached` function with the state after each
 // verified checkpoint. A later verification can resume from that state, even if the rest of this
 // export is invalid. If the function returns an error, verification stops.
 func VerifyWithProgress(r io.Reader, from State, reached func(State) error) (Report, error) {
+	v := newVerifier(r, from)
+	v.reached = reached
+	return v.run()
+}
+
+func newVerifier(r io.Reader, from State) *verifier {
 	v := &verifier{
 		in: bufio.NewReaderSize(r, 64<<10), out: Writer{w: io.Discard, sum: sha256.New()},
-		state: from, live: maps.Clone(from.Signers), reached: reached,
-		tree: tree{size: from.Size, edge: append([]tlog.Hash(nil), from.Edge...)},
+		state: from, live: Signers{}, reached: func(State) error { return nil },
+		tree: tree{size: from.Size, edge: slices.Clone(from.Edge)},
 	}
-	if v.live == nil {
-		v.live = Signers{}
-	}
-	return v.run()
+	maps.Copy(v.live, from.Signers)
+	return v
 }
 
 // verifier holds the state of one call to Verify.
@@ -120,6 +131,8 @@ type verifier struct {
 	firstTime int64
 
 	reached func(State) error
+	// When the tree reaches a size that is a key of roots, its root hash is stored there.
+	roots map[uint64]tlog.Hash
 }
 
 func (v *verifier) errorf(format string, args ...any) error {
@@ -250,11 +263,14 @@ func (v *verifier) verifyLeaf(line, leaf []byte) error {
 		return v.errorf("the first record is not the trusted one")
 	}
 	if r.Seq >= v.known {
-		if err := v.updateSigners(r, h); err != nil {
-			return err
+		if err := v.state.applyMembership(r, h, v.live); err != nil {
+			return v.errorf("%v", err)
 		}
 	}
 	v.tree.add(h)
+	if _, wanted := v.roots[v.tree.size]; wanted {
+		v.roots[v.tree.size] = v.tree.root()
+	}
 	if err := v.checkKnownRoot(); err != nil {
 		return err
 	}
@@ -262,53 +278,6 @@ func (v *verifier) verifyLeaf(line, leaf []byte) error {
 		v.firstTime = r.Time
 	}
 	return v.out.write(line)
-}
-
-// Field values of the audit records that change the set of signers. They must match what the state
-// machine (package fsm) writes.
-const (
-	actionGenesis   = "genesis"
-	actionApprove   = "approve"
-	actionRemove    = "remove"
-	actionBackup    = "backup"
-	actionRestore   = "restore"
-	actionRecover   = "recover"
-	outcomeOK       = 1
-	detailDuplicate = "duplicate" // marks the record of a repeated request, which changed nothing
-)
-
-// updateSigners updates the set of signers if r is a membership record.
-func (v *verifier) updateSigners(r Record, hash tlog.Hash) error {
-	if err := v.state.applyMembership(r, hash, v.live); err != nil {
-		return v.errorf("%v", err)
-	}
-	return nil
-}
-
-// ParseMemberRecord returns the node and its public key from a record that adds a signer. ok is
-// false for any other record.
-func ParseMemberRecord(action, detail string) (node string, key []byte, ok bool) {
-	if action != actionGenesis && action != actionApprove && action != actionRestore {
-		return "", nil, false
-	}
-	_, node, key, _, err := parseSigner(action, detail)
-	return node, key, err == nil
-}
-
-// parseMember reads "cluster=HEX node=ID key=BASE64".
-func parseMember(detail string) (cluster, node string, key []byte, err error) {
-	fields := strings.Split(detail, " ")
-	if len(fields) == 3 {
-		var ok1, ok2, ok3 bool
-		var text string
-		cluster, ok1 = strings.CutPrefix(fields[0], "cluster=")
-		node, ok2 = strings.CutPrefix(fields[1], "node=")
-		text, ok3 = strings.CutPrefix(fields[2], "key=")
-		if key, err = base64.StdEncoding.Strict().DecodeString(text); err == nil && ok1 && ok2 && ok3 {
-			return cluster, node, key, nil
-		}
-	}
-	return "", "", nil, ErrLeaf
 }
 
 func (v *verifier) verifyCheckpoint(line []byte) error {
@@ -344,7 +313,7 @@ func (v *verifier) verifyCheckpoint(line []byte) error {
 	if err := v.state.checkQuorum(n, v.live); err != nil {
 		return bad("checkpoint over %d records: %v", n.Size, err)
 	}
-	v.state.Size, v.state.Edge, v.state.Time = v.tree.size, append([]tlog.Hash(nil), v.tree.edge...), n.Time
+	v.state.Size, v.state.Edge, v.state.Time = v.tree.size, slices.Clone(v.tree.edge), n.Time
 	v.state.Signers = maps.Clone(v.live)
 	state := v.state
 	state.Signers = maps.Clone(v.live) // copy, so that later records do not modify the callback's state

@@ -642,9 +642,7 @@ func TestRemovalsWithoutQuorum(t *testing.T) {
 		if err == nil || !strings.Contains(err.Error(), hash) {
 			t.Fatalf("%s: without trust in %s: %v", what, hash, err)
 		}
-		if trust, err = audit.ParseTrust(trust.String() + " " + hash); err != nil { // add the hash, as the error message suggests
-			t.Fatal(err)
-		}
+		trust = extendTrust(t, trust, err)
 		report, err := audit.Verify(bytes.NewReader(export), trust.InitialState())
 		if err != nil || len(report.State.Signers) != 1 || report.State.Signers["n1"] == nil || report.Unsigned != 0 {
 			t.Errorf("%s: with trust in it: %+v, %v", what, report, err)
@@ -666,6 +664,43 @@ func TestRemovalsWithoutQuorum(t *testing.T) {
 	if _, err := audit.Verify(bytes.NewReader(l.out.Bytes()), trust.InitialState()); err == nil {
 		t.Error("one of the two that are left signed, and it verified")
 	}
+}
+
+// A record's hash does not cover the records before it. So a record that the trust file lists must
+// not make earlier, unsigned membership changes take effect.
+func TestTrustedRecordCoversOnlyItself(t *testing.T) {
+	a, b, c, stranger := newNode(t, "n1"), newNode(t, "n2"), newNode(t, "n3"), newNode(t, "n9")
+	for _, trusted := range []audit.Record{
+		{Action: "recover", Detail: "abandoned=n1,n2"}, {Action: "remove", Detail: b.detail()},
+	} {
+		l := begin(t, a)
+		l.member("approve", b)
+		l.member("approve", c)
+		l.checkpoint(a)
+		l.member("approve", stranger)
+		l.member("remove", a)
+		l.member("remove", c)
+		l.add(trusted)
+		l.checkpoint(stranger)
+		export, trust := l.close(), l.trust()
+		trust.Restores = append(trust.Restores, audit.LeafHash(l.leaves[6]))
+		_, err := audit.Verify(bytes.NewReader(export), trust.InitialState())
+		if err == nil || !strings.Contains(err.Error(), `approve "n9" in record 3`) {
+			t.Errorf("%s: a signer that no member confirmed: %v", trusted.Action, err)
+			continue
+		}
+		if _, err := audit.Verify(bytes.NewReader(export), extendTrust(t, trust, err).InitialState()); err != nil {
+			t.Errorf("%s: with trust in each change: %v", trusted.Action, err)
+		}
+	}
+}
+
+// extendTrust adds hashes to a trust file, as a verification error suggests.
+func extendTrust(t *testing.T, trust audit.Trust, advice error) audit.Trust {
+	t.Helper()
+	_, hashes, _ := strings.Cut(advice.Error(), " append ")
+	hashes, _, _ = strings.Cut(hashes, " to the line")
+	return must(audit.ParseTrust(trust.String() + " " + hashes))
 }
 
 func TestUnprovenMembersAreBounded(t *testing.T) {

@@ -46,17 +46,20 @@ var ErrAdmin = errors.New("the secret with the administrator's login cannot be r
 // ErrKind means that this node does not support the requested kind of database server.
 var ErrKind = errors.New("no such kind of target")
 
+const (
+	callTimeout = 20 * time.Second // for a call on behalf of a client; less than the client's timeout
+	workers     = 4                // concurrent calls per vault and server
+	batchSize   = 64               // leases per log entry; at most fsm.MaxLeaseBatch
+)
+
 // Config configures an Engine.
 type Config struct {
 	// Users maps each kind of database server, such as "redis", to the implementation that manages
 	// its users.
-	Users         map[string]target.Users
-	Logger        *slog.Logger
-	DropTimeout   time.Duration // timeout for dropping one user; default 20 s
-	CreateTimeout time.Duration // timeout for creating one user; default 20 s, less than the client's timeout
-	Workers       int           // concurrent calls per vault and server; default 4
-	BatchSize     int           // leases handled per log entry; default 64, at most fsm.MaxLeaseBatch
-	MinInterval   time.Duration // minimum time between two scans for due leases; default 200 ms
+	Users       map[string]target.Users
+	Logger      *slog.Logger
+	DropTimeout time.Duration // timeout for dropping one user; default 20 s
+	MinInterval time.Duration // minimum time between two scans for due leases; default 200 ms
 }
 
 // Engine creates and drops database users. It holds no state that the next leader would need.
@@ -80,9 +83,6 @@ func New(cfg Config) *Engine {
 		cfg.Logger = slog.New(slog.DiscardHandler)
 	}
 	cfg.DropTimeout = cmp.Or(cfg.DropTimeout, 20*time.Second)
-	cfg.CreateTimeout = cmp.Or(cfg.CreateTimeout, 20*time.Second)
-	cfg.Workers = cmp.Or(cfg.Workers, 4)
-	cfg.BatchSize = min(cmp.Or(cfg.BatchSize, 64), fsm.MaxLeaseBatch)
 	cfg.MinInterval = cmp.Or(cfg.MinInterval, 200*time.Millisecond)
 	return &Engine{cfg: cfg, log: cfg.Logger.With("component", "lease"), slots: map[string]*slots{}}
 }
@@ -243,7 +243,7 @@ func holderVault(l fsm.Lease) string {
 // call runs one call to a database server on behalf of a client. Concurrent calls are limited per
 // vault and server, so a hung server blocks only a few clients. All servers of a delegated vault
 // share one limit, because a team can configure any number of servers. Waiting for that limit and
-// the call itself may each take up to Config.CreateTimeout. The call is retried while the server is
+// the call itself may each take up to callTimeout. The call is retried while the server is
 // busy.
 //
 // `holder` is the vault for which the call is made. If the role is shared with that vault, its
@@ -259,20 +259,20 @@ func (e *Engine) call(
 	if admin.allowed.Unrestricted { // the vault is not delegated
 		name += "/" + role.Server
 	}
-	timeout := time.After(e.cfg.CreateTimeout)
+	timeout := time.After(callTimeout)
 	if holder != role.Vault {
-		release, err := e.acquire(ctx, "shared/"+holder+"/"+name, e.cfg.Workers, timeout)
+		release, err := e.acquire(ctx, "shared/"+holder+"/"+name, workers, timeout)
 		if err != nil {
 			return err
 		}
 		defer release()
 	}
-	release, err := e.acquire(ctx, name, 2*e.cfg.Workers, timeout)
+	release, err := e.acquire(ctx, name, 2*workers, timeout)
 	if err != nil {
 		return err
 	}
 	defer release()
-	ctx, cancel := context.WithTimeout(admin.restrict(ctx), e.cfg.CreateTimeout)
+	ctx, cancel := context.WithTimeout(admin.restrict(ctx), callTimeout)
 	defer cancel()
 	try := func() error {
 		return target.Call(ctx, role.Target, role.Server, func(ctx context.Context) error { return do(ctx, users) })

@@ -68,7 +68,7 @@ func throttle(ctx context.Context, since time.Time) bool {
 }
 
 func (e *Engine) sweep(ctx context.Context, t *cluster.Term) {
-	next := fsm.LeaseSweep{Limit: uint32(e.cfg.BatchSize)}
+	next := fsm.LeaseSweep{Limit: batchSize}
 	for {
 		changed := t.Store().Notable()
 		due, known := t.Store().LeasesDue()
@@ -170,7 +170,7 @@ func (e *Engine) scanQueue(
 	now, start := t.Now().UnixMilli(), time.Now()
 	timeUp := func() bool { return retries && time.Since(start) > e.cfg.DropTimeout }
 	for slot := ""; ctx.Err() == nil; {
-		leases, next := t.Store().LeaseQueue(queue, now, slot, e.cfg.BatchSize)
+		leases, next := t.Store().LeaseQueue(queue, now, slot, batchSize)
 		leases = slices.DeleteFunc(leases, func(l fsm.Lease) bool { return (l.Tries > 0) != retries })
 		if len(leases) > 0 {
 			begin := time.Now()
@@ -188,7 +188,7 @@ func (e *Engine) scanQueue(
 
 // maxVaultBatches limits how many batches of leases from one delegated vault are processed
 // concurrently. The limit bounds memory use, because each batch holds administrator credentials and
-// the responses of Config.Workers calls.
+// the responses of all its workers.
 const maxVaultBatches = 2
 
 // processBatch drops the users of a batch and commits the outcomes. It reports whether to continue.
@@ -291,7 +291,7 @@ func (e *Engine) dropBatch(
 	}()
 	var wg sync.WaitGroup
 	next := make(chan int)
-	for range min(e.cfg.Workers, len(leases)) {
+	for range min(workers, len(leases)) {
 		wg.Go(func() {
 			tried := false
 			for i := range next {

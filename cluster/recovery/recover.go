@@ -44,8 +44,7 @@ import (
 //  4. Record: when the node starts, its first record states who recovered the cluster, when and
 //     why, and names the lost nodes (Pending.Commit). The next records remove those nodes.
 //     Key holders then unseal the node, the other survivors become voters again, and the root key
-// is
-//     rotated, as after any removal.
+//     is rotated, as after any removal.
 //
 // The file "recovery" tracks progress. Its stage is "begun" during step 3, and then "done" until
 // the first record of step 4 is committed. After a crash in the "begun" stage, the node does not

@@ -481,9 +481,7 @@ func CheckRestorable(dataDir string) error {
 		}
 	}
 	if _, err := os.Stat(filepath.Join(dataDir, "raft.db")); err == nil {
-		logs, err := logstore.Open(filepath.Join(dataDir, "raft.db"), logstore.Config{
-			Snapshot: func() (uint64, uint64) { return 0, 0 }, Exit: func(error) {},
-		})
+		logs, err := logstore.Open(filepath.Join(dataDir, "raft.db"), logstore.Config{Exit: func(error) {}})
 		if err != nil {
 			return fmt.Errorf("check whether this node is in use (stop hizod server first): %w", err)
 		}

@@ -12,6 +12,8 @@ import (
 	"github.com/hizo/hizo/cluster/rotate"
 	"github.com/hizo/hizo/cluster/target"
 	"github.com/hizo/hizo/cluster/target/postgres"
+	"github.com/hizo/hizo/cluster/target/redis"
+	"github.com/hizo/hizo/cluster/target/webhook"
 	"github.com/hizo/hizo/fsm"
 )
 
@@ -28,6 +30,51 @@ func withOptions(text string) func(*fsm.Rotation) {
 	return func(r *fsm.Rotation) { r.Options = optionsOf(text) }
 }
 
+// locatedAccount is a fake account whose options name servers like those of a real target.
+type locatedAccount struct {
+	*account
+	like target.Target
+}
+
+func (l locatedAccount) Destinations(config map[string]string) []string {
+	return target.Destinations(l.like, config)
+}
+
+// Only the servers that a rotation connects to are compared. Other names are neither limited in number
+// nor checked against the allowlist, so a team could use them to query the leader's DNS.
+func TestAdministratorCheckComparesOnlyDestinations(t *testing.T) {
+	for _, c := range []struct {
+		kind, own, other string
+		delegated, same  bool
+	}{
+		{"redis", "host=localhost:7", "host=127.0.0.1:7", false, true},
+		{"redis", "host=localhost:7", "host=127.0.0.1:7", true, false},
+		{"redis", "host=LOCALHOST:7", "host=localhost:7", true, true},
+		{"redis", "host=localhost:7 ignore=localhost:7", "host=127.0.0.1:7", false, false},
+		{"redis", "host=localhost:7", "host=127.0.0.1:7 ignore=127.0.0.1:7", false, false},
+		{"redis", "sentinels=127.0.0.1 master=a", "sentinels=127.0.0.1:26379 master=a", false, true},
+		{"redis", "sentinels=127.0.0.1 master=a", "sentinels=127.0.0.1 master=b", false, false},
+		{"webhook", "url=https://127.0.0.1/a", "url=https://127.0.0.1:443/b", false, true},
+		{"webhook", "url=https://127.0.0.1/,localhost", "url=https://127.0.0.2/,127.0.0.1", false, false},
+	} {
+		w, s := newFixture(t), newAccount("first")
+		w.putFields("db", loginOf("rotator", "first"))
+		w.putFields("admin", loginOf("rotator", "first"))
+		w.set("other", c.kind, withOptions(c.other+" admin=ml/admin"))
+		w.set("db", c.kind, withOptions(c.own))
+		if c.delegated {
+			w.delegate(10) // with an empty allowlist
+		}
+		e := engine(map[string]target.Target{
+			"redis": locatedAccount{s, redis.New()}, "webhook": locatedAccount{s, webhook.New(target.Guard{})},
+		})
+		found, err := e.DryRun(t.Context(), leader{fixture: w}, w.rotation("db"))
+		if err != nil || strings.Contains(fmt.Sprint(found), "rotate ml/admin instead") != c.same {
+			t.Errorf("%+v: %v, %v", c, found, err)
+		}
+	}
+}
+
 func TestSharedAdministratorIsNotRotated(t *testing.T) {
 	for _, c := range []struct {
 		user, options string
@@ -37,7 +84,7 @@ func TestSharedAdministratorIsNotRotated(t *testing.T) {
 		{"rotator", "host=127.0.0.9,localhost:5432 admin=ml/root", fsm.RotationAbandoned},
 		{"train", "host=127.0.0.1 admin=ml/root roles=train,rotator", fsm.RotationAbandoned},
 		{"rotator_b", "host=127.0.0.1", fsm.RotationAbandoned},
-		{"rotator", "url=https://127.0.0.1:5432 description=keys", fsm.RotationRetired},
+		{"rotator", "host=127.0.0.1 description=keys", fsm.RotationRetired},
 		{"train", "host=127.0.0.1", fsm.RotationRetired},
 		{"rotator", "host=127.0.0.1 port=5433", fsm.RotationRetired},
 		{"rotator", "host=127.0.0.9", fsm.RotationRetired},
@@ -51,7 +98,7 @@ func TestSharedAdministratorIsNotRotated(t *testing.T) {
 			w.set("other", "postgresql", withOptions("host=127.0.0.1 admin=ml/admin"))
 			w.set("admin", "postgresql", withOptions("host=127.0.0.1 admin=ml/root roles=rotator,rotator_b"))
 			w.set("db", "postgresql", withOptions(c.options))
-			w.elect(engine(map[string]target.Target{"postgresql": s}))
+			w.elect(engine(map[string]target.Target{"postgresql": locatedAccount{s, postgres.New()}}))
 			w.must(w.do(&fsm.RotationReset{Vault: "ml", Path: "db"}))
 			w.await("the end", func() bool { return len(w.history("db")) == 1 })
 			w.ended(c.want)

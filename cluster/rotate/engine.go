@@ -25,25 +25,31 @@ import (
 	"github.com/hizo/hizo/transport/outbound"
 )
 
+const (
+	maxWorkers  = 8                // concurrent rotations per kind of target
+	callTimeout = 30 * time.Second // for one call to a target; up to 4 times that on retries
+)
+
 // Config configures an Engine. Every field but Targets has a default.
 type Config struct {
 	Targets map[string]target.Target // implementations by target kind
 	Logger  *slog.Logger
 
-	Workers     int           // concurrent rotations per kind of target; default 8
-	CallTimeout time.Duration // timeout for one call to a target; default 30 s; up to 4 times that on retries
-	BackoffMin  time.Duration // retry delay after the first failure; default 2 s
-	BackoffMax  time.Duration // maximum retry delay; default 15 min
+	BackoffMin time.Duration // retry delay after the first failure; default 2 s
+	BackoffMax time.Duration // maximum retry delay; default 15 min
 }
 
 // Engine rotates secrets while its node is the leader. It is safe for concurrent use.
 type Engine struct {
 	cfg      Config
 	log      *slog.Logger
-	hook     func(at string) // test hook, called between steps so that tests can crash the leader there
-	calls    calls
+	hook     func(at string)          // test hook, called between steps so that tests can crash the leader there
 	diskFull func(*cluster.Node) bool // tests replace it
 	maxBytes func(quota uint32) int64 // a vault's quota of secret bytes; tests replace it
+
+	// calls holds the keys of the calls to targets that are in progress, so that each secret has at
+	// most one. A call that ignores its context can outlive its timeout, and even the leadership term.
+	calls sync.Map
 }
 
 // New returns an Engine.
@@ -51,13 +57,10 @@ func New(cfg Config) *Engine {
 	if cfg.Logger == nil {
 		cfg.Logger = slog.New(slog.DiscardHandler)
 	}
-	cfg.Workers = max(cmp.Or(cfg.Workers, 8), 2)
-	cfg.CallTimeout = cmp.Or(cfg.CallTimeout, 30*time.Second)
 	cfg.BackoffMin = cmp.Or(cfg.BackoffMin, 2*time.Second)
 	cfg.BackoffMax = cmp.Or(cfg.BackoffMax, 15*time.Minute)
 	return &Engine{
 		cfg: cfg, log: cfg.Logger.With("component", "rotation"), hook: func(string) {},
-		calls:    calls{open: make(map[string]struct{})},
 		diskFull: func(n *cluster.Node) bool { return n != nil && n.DiskFull() },
 		maxBytes: fsm.LimitSecretBytes.Max,
 	}
@@ -150,20 +153,9 @@ func (t *runner) run(ctx context.Context) {
 			case <-timer.C:
 				again = true
 			case <-ctx.Done():
-				t.drain()
 				return
 			}
 		}
-	}
-}
-
-// drain waits for the workers, whose context is already done.
-func (t *runner) drain() {
-	go func() {
-		t.workers.Wait()
-		close(t.finished)
-	}()
-	for range t.finished {
 	}
 }
 
@@ -235,11 +227,11 @@ func (t *runner) startWorker(ctx context.Context, e *entry) {
 	if t.inGap(&e.r) { // urgent: clients may be unable to log in, so use a separate worker pool
 		kind, retry = kind+" in a gap", false
 	}
-	if t.busy[kind] >= t.cfg.Workers || retry && t.retrying[kind] >= t.cfg.Workers/2 {
+	if t.busy[kind] >= maxWorkers || retry && t.retrying[kind] >= maxWorkers/2 {
 		return
 	}
 	own := e.r.Vault + "/" + kind
-	if d, ok := t.Store().Delegation(e.r.Vault); ok && t.busy[own] >= max(1, t.cfg.Workers*int(d.Quota)/100) {
+	if d, ok := t.Store().Delegation(e.r.Vault); ok && t.busy[own] >= max(1, maxWorkers*int(d.Quota)/100) {
 		return
 	}
 	e.running, e.kind, e.retry = true, kind, retry
@@ -254,7 +246,10 @@ func (t *runner) startWorker(ctx context.Context, e *entry) {
 			t.log.Info("rotation was interrupted and will resume", "secret", e.key, "error", err)
 			e.notBefore = t.Now().Add(pollInterval)
 		}
-		t.finished <- e
+		select {
+		case t.finished <- e:
+		case <-ctx.Done():
+		}
 	})
 }
 
@@ -362,27 +357,6 @@ func (t *runner) runSteps(ctx context.Context, e *entry) error {
 	return nil
 }
 
-// calls tracks the calls to targets that are still in progress, so that each secret has at most
-// one. A call that ignores its context can outlive its timeout, and even the leadership term.
-type calls struct {
-	mu   sync.Mutex          // guards the open map
-	open map[string]struct{} // secrets that have a call in progress
-}
-
-func (c *calls) begin(key string) bool {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	_, busy := c.open[key]
-	c.open[key] = struct{}{}
-	return !busy
-}
-
-func (c *calls) end(key string) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	delete(c.open, key)
-}
-
 // callWithTimeout runs f, which calls a rotation target. callWithTimeout returns shortly after the
 // timeout, even if f ignores its context. The done callback runs once f has actually returned.
 // Calls with the same key never overlap. f can connect only to the destinations in the allowlist of
@@ -396,7 +370,7 @@ func (t *runner) callWithTimeout(
 		done()
 		return &target.Error{Kind: kind, Step: "call", Message: err.Error()}
 	}
-	if !t.calls.begin(key) {
+	if _, busy := t.calls.LoadOrStore(key, nil); busy {
 		done()
 		return &target.Error{Kind: kind, Step: "call", Message: "an earlier call at the target has not returned yet"}
 	}
@@ -405,11 +379,11 @@ func (t *runner) callWithTimeout(
 	go func() {
 		var err error
 		defer cancel()
-		// Send the result only after calls.end has run, because the caller may then start the next
+		// Send the result only after calls.Delete has run, because the caller may then start the next
 		// call for this key at once.
 		defer func() { result <- err }()
 		defer done()
-		defer t.calls.end(key)
+		defer t.calls.Delete(key)
 		err = target.Call(ctx, kind, key, f)
 	}()
 	select {
@@ -420,7 +394,7 @@ func (t *runner) callWithTimeout(
 	select {
 	case err := <-result: // the call did return after ctx was done; its error is more specific than ctx.Err()
 		return err
-	case <-time.After(min(limit, t.cfg.CallTimeout) / 10): // the end of a leadership term waits for this
+	case <-time.After(min(limit, callTimeout) / 10): // the end of a leadership term waits for this
 		return fmt.Errorf("the call has not returned: %w", ctx.Err())
 	}
 }

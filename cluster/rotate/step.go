@@ -116,7 +116,7 @@ type operation func(target.Target, context.Context, target.Attempt) error
 const maxMethodCalls = 5
 
 // TimeLimited is implemented by a target whose calls have a timeout that users configure. The
-// engine extends Config.CallTimeout, so that the target's own timeout always expires first.
+// engine extends callTimeout, so that the target's own timeout always expires first.
 type TimeLimited interface {
 	// TimeLimit returns the timeout of one method call with these options.
 	TimeLimit(config map[string]string) time.Duration
@@ -152,7 +152,7 @@ func (t *runner) call(ctx context.Context, r *fsm.Rotation, step string, f opera
 			return err
 		}
 	}
-	limit := t.cfg.CallTimeout
+	limit := callTimeout
 	if !t.inGap(r) { // a slow target would never finish if each retry had the same timeout
 		limit <<= min(r.Tries, 2)
 	}
@@ -162,9 +162,8 @@ func (t *runner) call(ctx context.Context, r *fsm.Rotation, step string, f opera
 	if r.Attempt.State == fsm.RotationApplied && t.holdsOneValue(r) {
 		limit = min(limit, gapLimit)
 	}
-	secret := r.Vault + "/" + r.Path
-	ownAdmin := r.Attempt.Pending() && a.Config[target.OptionAdmin] == secret
-	err = t.callWithTimeout(ctx, r, secret, limit, wipe, func(ctx context.Context) error {
+	ownAdmin := r.Attempt.Pending() && a.IsOwnAdmin()
+	err = t.callWithTimeout(ctx, r, r.Vault+"/"+r.Path, limit, wipe, func(ctx context.Context) error {
 		err := f(kind, ctx, a)
 		// The rotated account is also the administrator account. The login may have failed because
 		// this rotation has already changed the password, so retry with the new password.

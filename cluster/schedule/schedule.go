@@ -36,6 +36,20 @@ type Spec struct {
 	Window string // for example "Mon-Fri 02:00-05:00; Sat,Sun 00:00-24:00"; empty: always
 }
 
+// String describes the schedule for the audit log.
+func (s Spec) String() string {
+	text := "no schedule"
+	if s.Every != 0 {
+		text = "every " + s.Every.String()
+	} else if s.Cron != "" {
+		text = fmt.Sprintf("cron %q", s.Cron)
+	}
+	if s.Window != "" {
+		text += fmt.Sprintf(" in %q", s.Window)
+	}
+	return strings.TrimSpace(text + " " + s.Zone)
+}
+
 // Schedule is a parsed Spec.
 type Schedule struct {
 	every   time.Duration

@@ -3,9 +3,13 @@ package sink
 import (
 	"context"
 	"errors"
+	"os"
+	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/hizo/hizo/fsm"
 )
 
 func TestProofsFromArchivesWaitForASlot(t *testing.T) {
@@ -27,4 +31,20 @@ func TestProofsFromArchivesWaitForASlot(t *testing.T) {
 			t.Error("a proof did not take and release the free slot")
 		}
 	})
+}
+
+// The records for one proof can be in 256 objects, which must share one memory limit.
+func TestObjectsOfAProofShareOneLimit(t *testing.T) {
+	dir := t.TempDir()
+	if err := os.WriteFile(dir+"/o", []byte(`{"type":"leaf","seq":0,"leaf":"AA=="}`), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	a := &archiver{objectStore: directoryStore{directory: directory{dir, "."}}}
+	for mib, fits := range map[int]bool{1: true, objectBytes >> 20: false} {
+		earlier := slices.Repeat([][]byte{make([]byte, 1<<20)}, mib)
+		all, err := a.leavesIn(t.Context(), fsm.ArchiveObject{Name: "o"}, earlier, 0, 1)
+		if (err == nil) != fits || fits && len(all) != mib+1 {
+			t.Errorf("after %d MiB: %d records, %v", mib, len(all), err)
+		}
+	}
 }

@@ -92,10 +92,10 @@ func (a *archiver) prove(ctx context.Context, seq, size uint64) ([]byte, tlog.Re
 // verifying them. If several archive objects contain a record, it uses the first readable object.
 func (a *archiver) leaves(ctx context.Context, from, to uint64) (all [][]byte, err error) {
 	for from < to {
-		var part [][]byte
+		var more [][]byte
 		err = fmt.Errorf("sink %s never received record %d", a.sink.Name, from)
 		for _, o := range objectsWith(a.term.Store(), a.sink, from) {
-			if part, err = a.leavesIn(ctx, o, from, min(to, o.To)); err == nil {
+			if more, err = a.leavesIn(ctx, o, all, from, min(to, o.To)); err == nil {
 				break
 			}
 			err = fmt.Errorf("%s: %w", o.Name, err)
@@ -103,12 +103,20 @@ func (a *archiver) leaves(ctx context.Context, from, to uint64) (all [][]byte, e
 		if err != nil {
 			return nil, err
 		}
-		all, from = append(all, part...), from+uint64(len(part))
+		all, from = more, from+uint64(len(more)-len(all))
 	}
 	return all, nil
 }
 
-func (a *archiver) leavesIn(ctx context.Context, o fsm.ArchiveObject, from, to uint64) (leaves [][]byte, err error) {
+// leavesIn appends the records [from, to) of one object to `leaves`. The archive chooses their size,
+// so it fails once all leaves together exceed objectBytes.
+func (a *archiver) leavesIn(
+	ctx context.Context, o fsm.ArchiveObject, leaves [][]byte, from, to uint64,
+) ([][]byte, error) {
+	size := 0
+	for _, leaf := range leaves {
+		size += len(leaf)
+	}
 	r, err := a.open(ctx, o)
 	if err != nil {
 		return nil, err
@@ -116,13 +124,13 @@ func (a *archiver) leavesIn(ctx context.Context, o fsm.ArchiveObject, from, to u
 	defer r.Close()
 	lines := bufio.NewScanner(r)
 	lines.Buffer(make([]byte, 64<<10), maxExportLine)
-	for seq, bytes := o.From, 0; bytes < objectBytes && lines.Scan(); {
+	for seq := o.From; size < objectBytes && lines.Scan(); {
 		leaf, ok := audit.LeafOfLine(lines.Bytes())
 		if !ok {
 			continue
 		}
 		if seq >= from {
-			leaves, bytes = append(leaves, leaf), bytes+len(leaf)
+			leaves, size = append(leaves, leaf), size+len(leaf)
 		}
 		if seq++; seq == to {
 			return leaves, nil

@@ -1,6 +1,9 @@
 package sink_test
 
 import (
+	"bufio"
+	"io"
+	"net"
 	"net/http"
 	"strings"
 	"testing"
@@ -39,4 +42,17 @@ func TestKeyInHeaderOrQuery(t *testing.T) {
 			t.Errorf("%+v: %v", c, err)
 		}
 	}
+}
+
+// A server that echoes the request must not get the key into the sink's status and the node's log.
+func TestEchoedKeyIsNotInTheError(t *testing.T) {
+	withFakeReceiver(t, "https", func(_ *testing.T, conn net.Conn) {
+		line, _ := bufio.NewReader(conn).ReadString('\n')
+		go func() { _, _ = io.Copy(io.Discard, conn) }()
+		_, _ = io.WriteString(conn, line)
+	}, func(t *testing.T, s sink.Sender) {
+		if err := s.Send(t.Context(), sampleBatch(1)); err == nil || strings.Contains(err.Error(), "s3cret") {
+			t.Errorf("got %v", err)
+		}
+	}, "auth", "query:key")
 }

@@ -1,6 +1,7 @@
 package sink
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -180,7 +181,7 @@ func redactError(err error, credential secret.Bytes) error {
 		return nil
 	}
 	text := err.Error()
-	if plain := credential.Reveal(); len(plain) > 0 {
+	if plain := bytes.TrimSpace(credential.Reveal()); len(plain) > 0 {
 		text = strings.ReplaceAll(text, string(plain), "[credential]")
 	}
 	return errors.New(strings.ToValidUTF8(text[:min(len(text), maxError)], ""))

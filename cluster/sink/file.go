@@ -6,12 +6,9 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"maps"
 	"os"
 	"path/filepath"
-	"slices"
 	"strconv"
-	"strings"
 	"time"
 
 	"github.com/hizo/hizo/cluster/internal/stall"
@@ -60,18 +57,6 @@ func destination(s fsm.Sink) string {
 		return fmt.Sprintf("sink %s in %s", s.Name, filepath.Clean(dir))
 	}
 	return "sink " + s.Name
-}
-
-// onlyOptions returns the sink's options. It returns an error if any option is not listed in
-// `known`.
-func onlyOptions(s Settings, known ...string) (map[string]string, error) {
-	options := s.Sink.Options.Map()
-	for _, name := range slices.Sorted(maps.Keys(options)) {
-		if !slices.Contains(known, name) {
-			return nil, fmt.Errorf("this sink has no option %q, only %s", name, strings.Join(known, ", "))
-		}
-	}
-	return options, nil
 }
 
 // rotatedFile appends JSON lines to a file, and renames the file when it is full, as logrotate

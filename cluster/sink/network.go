@@ -8,9 +8,7 @@ import (
 	"encoding/pem"
 	"errors"
 	"fmt"
-	"maps"
 	"net/url"
-	"slices"
 	"strings"
 	"time"
 
@@ -44,15 +42,11 @@ type endpoint struct {
 // allowed options; any other option is an error. The sink's credential holds a token, the PEM
 // private key of the client certificate, or both (key first).
 func newEndpoint(s Settings, scheme string, more ...string) (*endpoint, error) {
-	e := &endpoint{options: s.Sink.Options.Map(), dial: s.Dial}
-	known := append([]string{"url", "ca", "cert"}, more...)
-	for _, name := range slices.Sorted(maps.Keys(e.options)) {
-		if !slices.Contains(known, name) {
-			return nil, fmt.Errorf("a sink of kind %s has no option %q; it has %s", s.Sink.Kind, name,
-				strings.Join(known, ", "))
-		}
+	options, err := onlyOptions(s, append([]string{"url", "ca", "cert"}, more...)...)
+	if err != nil {
+		return nil, err
 	}
-	var err error
+	e := &endpoint{options: options, dial: s.Dial}
 	if e.url, err = url.Parse(e.options["url"]); err != nil || e.url.Scheme != scheme || e.url.Hostname() == "" {
 		return nil, fmt.Errorf("option url must begin with %s://HOST", scheme)
 	}
@@ -64,9 +58,8 @@ func newEndpoint(s Settings, scheme string, more ...string) (*endpoint, error) {
 	}
 	e.tls = &tls.Config{MinVersion: tls.VersionTLS12, ServerName: e.url.Hostname()}
 	if ca, ok := e.options["ca"]; ok {
-		e.tls.RootCAs = x509.NewCertPool()
-		if !e.tls.RootCAs.AppendCertsFromPEM([]byte(ca)) {
-			return nil, errors.New("option ca holds no PEM certificate; give a file as ca=@FILE")
+		if e.tls.RootCAs, err = parseCA(ca); err != nil {
+			return nil, err
 		}
 	}
 	token := s.Credential.Reveal()
@@ -88,4 +81,13 @@ func newEndpoint(s Settings, scheme string, more ...string) (*endpoint, error) {
 	}
 	e.token = secret.New(token)
 	return e, nil
+}
+
+// parseCA parses the option "ca".
+func parseCA(text string) (*x509.CertPool, error) {
+	pool := x509.NewCertPool()
+	if !pool.AppendCertsFromPEM([]byte(text)) {
+		return nil, errors.New("option ca holds no PEM certificate; give a file as ca=@FILE")
+	}
+	return pool, nil
 }

@@ -85,7 +85,7 @@ func (s *relpSession) call(command string, data ...[]byte) error {
 		out = append(out, '\n')
 	}
 	for part := range slices.Chunk(out, 64<<10) {
-		if _, err := (timedWriter{s.conn, s.timeout}).Write(part); err != nil {
+		if _, err := outbound.WithWriteTimeout(s.conn, s.timeout).Write(part); err != nil {
 			return err
 		}
 	}

@@ -7,7 +7,6 @@ import (
 	"crypto/rand"
 	"crypto/sha256"
 	"crypto/tls"
-	"crypto/x509"
 	"encoding/base64"
 	"encoding/hex"
 	"encoding/xml"
@@ -74,9 +73,8 @@ func NewS3(s Settings) (Sender, error) {
 	}
 	secure := &tls.Config{MinVersion: tls.VersionTLS12}
 	if ca := options["ca"]; ca != "" {
-		secure.RootCAs = x509.NewCertPool()
-		if !secure.RootCAs.AppendCertsFromPEM([]byte(ca)) {
-			return nil, errors.New("option ca holds no certificate: write ca=@FILE")
+		if secure.RootCAs, err = parseCA(ca); err != nil {
+			return nil, err
 		}
 	}
 	b.transport = outbound.New(outbound.Config{

@@ -9,6 +9,10 @@ package sink
 import (
 	"context"
 	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
 	"sync"
 
 	"github.com/hizo/hizo/cluster"
@@ -23,6 +27,21 @@ import (
 // options. It must not contact the receiver or write anything, because it is also called to
 // validate sinks that are not approved yet.
 type Kind func(Settings) (Sender, error)
+
+// Kinds returns the supported kinds of sinks by their user-visible names.
+func Kinds() map[string]Kind {
+	return map[string]Kind{
+		"file":    NewFile,
+		"s3":      NewS3,
+		"syslog":  NewSyslog,
+		"relp":    NewRELP,
+		"https":   NewHTTPS,
+		"splunk":  NewSplunk,
+		"elastic": NewElastic,
+		"loki":    NewLoki,
+		"otlp":    NewOTLP,
+	}
+}
 
 // Settings is the input for creating a sender.
 type Settings struct {
@@ -47,6 +66,18 @@ type Settings struct {
 	ArchiveRole func(bucket string) s3.Role
 
 	readBacks *sync.Map // the latest verification result of each archive, shared with the Engine
+}
+
+// onlyOptions returns the sink's options. It returns an error if any option is not listed in
+// `known`.
+func onlyOptions(s Settings, known ...string) (map[string]string, error) {
+	options := s.Sink.Options.Map()
+	for _, name := range slices.Sorted(maps.Keys(options)) {
+		if !slices.Contains(known, name) {
+			return nil, fmt.Errorf("this sink has no option %q, only %s", name, strings.Join(known, ", "))
+		}
+	}
+	return options, nil
 }
 
 // Sender delivers batches to one receiver. It is used by one goroutine, and must stay usable after

@@ -75,7 +75,7 @@ func (s *syslogSender) write(ctx context.Context, conn *tls.Conn, b Batch) error
 			s.admitted = time.Now()
 		}
 	}
-	w := bufio.NewWriterSize(timedWriter{conn, timeoutOf(ctx)}, 16<<10)
+	w := bufio.NewWriterSize(outbound.WithWriteTimeout(conn, timeoutOf(ctx)), 16<<10)
 	for _, line := range b.Lines() {
 		message := syslogMessage(b.Cluster, line)
 		fmt.Fprintf(w, "%d %s", len(message), message) // octet counting, RFC 5425 section 4.3; Flush returns the error
@@ -145,17 +145,4 @@ func (e *endpoint) withConnection(ctx context.Context, route outbound.Route, use
 		return fmt.Errorf("send to %s: %w", e.url.Host, cmp.Or(ctx.Err(), err))
 	}
 	return nil
-}
-
-// timedWriter gives each write a deadline.
-type timedWriter struct {
-	conn    net.Conn
-	timeout time.Duration
-}
-
-func (w timedWriter) Write(b []byte) (int, error) {
-	if err := w.conn.SetWriteDeadline(time.Now().Add(w.timeout)); err != nil {
-		return 0, err
-	}
-	return w.conn.Write(b)
 }

@@ -29,8 +29,7 @@ type Alternation struct {
 // account. There is one exception: the rotation may do so if the secret being rotated is the one
 // that stores the administrator's credentials.
 func (t Alternation) CheckNotAdmin() error {
-	where := t.Attempt.Config[OptionAdmin]
-	if where == t.Attempt.Vault+"/"+t.Attempt.Path {
+	if t.Attempt.IsOwnAdmin() {
 		return nil
 	}
 	name := AdminLogin(t.Attempt.Admin).Username
@@ -41,7 +40,8 @@ func (t Alternation) CheckNotAdmin() error {
 		}
 	}
 	if same {
-		return t.Permanent("this is the administrator's own account, and the secret %s would no longer log in: rotate that secret instead", where)
+		return t.Permanent("this is the administrator's own account, and the secret %s would no longer log in: rotate that secret instead",
+			t.Attempt.Config[OptionAdmin])
 	}
 	return nil
 }

@@ -3,6 +3,8 @@ package target
 import (
 	"crypto/rand"
 	"encoding/hex"
+	"errors"
+	"slices"
 
 	"github.com/hizo/hizo/crypto/secret"
 )
@@ -159,4 +161,35 @@ func RandomText(length int, alphabet string) secret.Bytes {
 		}
 	}
 	return secret.New(out)
+}
+
+// WrongPassword returns the permanent error to report when the given login does not match the
+// account's password on the server.
+func (c *PasswordCall) WrongPassword(l Login, at Address) error {
+	marks := errors.Join(ErrPermanent, ErrRejected)
+	if !l.Password.Equal(c.Old.Password) {
+		return c.Transient(marks, "the new value is not the password of %s at %s, so the old one stays", l.Username, at)
+	}
+	return c.Transient(marks, "the current value of the secret is not the password of %s at %s: "+
+		"store the right one with `hizo secret put`, or set a new one with `hizo rotation run --reset`", l.Username, at)
+}
+
+// MustVerifyOld reports whether the old credentials must be verified before anything is changed.
+// That is the case if old credentials exist and the user did not run `hizo rotation run --reset`.
+func (c *PasswordCall) MustVerifyOld() bool { return c.Old.IsSet() && !c.Attempt.Reset }
+
+// NextAccount returns the name of the account that gets the new password. It returns an error if
+// the rotation would affect the administrator's account. As an exception, that is allowed if the
+// secret being rotated is the administrator's own.
+func (c *PasswordCall) NextAccount() (string, error) {
+	v, err := c.NextValue()
+	name := c.LoginOf(v).Username
+	for _, field := range v {
+		field.Wipe()
+	}
+	admin := AdminLogin(c.Attempt.Admin).Username
+	if !c.Attempt.IsOwnAdmin() && (admin == name || admin == c.Old.Username || slices.Contains(c.Accounts, admin)) {
+		return "", c.Permanent("%s is the administrator's account, and the secret in option admin would keep its old password: rotate that secret instead", admin)
+	}
+	return name, err
 }

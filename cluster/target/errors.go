@@ -108,11 +108,14 @@ func PermanentIfRejected(err error) error {
 	return err
 }
 
-// MarkUnchanged adds ErrUnchanged to an error returned by Apply, to indicate that the failed call
-// changed nothing on the server.
-func MarkUnchanged(err error) error {
+// IsPermanent reports whether err is marked with ErrPermanent.
+func IsPermanent(err error) bool { return errors.Is(err, ErrPermanent) }
+
+// Annotate returns a copy of err, which should be an *Error, with `text` appended to the message.
+// The copy also wraps `mark`, an optional sentinel error. Annotate returns nil if err is nil.
+func Annotate(err, mark error, text string) error {
 	if e, ok := errors.AsType[*Error](err); ok {
-		return &Error{Kind: e.Kind, Step: e.Step, Message: e.Message, Err: errors.Join(e.Err, ErrUnchanged)}
+		return &Error{Kind: e.Kind, Step: e.Step, Message: e.Message + text, Err: errors.Join(e.Err, mark)}
 	}
 	return err
 }

@@ -1,7 +1,6 @@
 package target
 
 import (
-	"cmp"
 	"context"
 	"crypto/tls"
 	"crypto/x509"
@@ -145,37 +144,6 @@ func (g Guard) Transport(roots *x509.CertPool, serverName string) *outbound.Tran
 	})
 }
 
-// Route returns the route for non-HTTP connections to the server: either through the proxy in
-// ALL_PROXY, or direct.
-func (a Address) Route() outbound.Route { return outbound.OtherTLS.IfTLS(a.TLS).For(a.String()) }
-
-// Dial opens a TCP connection to the server, for a protocol other than HTTP. It does not start TLS.
-func (a Address) Dial(ctx context.Context) (net.Conn, error) {
-	return a.dial(ctx, a.String())
-}
-
-func (a Address) dial(ctx context.Context, address string) (net.Conn, error) {
-	if err := Reserve(ctx, connectionSize); err != nil {
-		return nil, err
-	}
-	return outbound.Dial(ctx, a.Route(), address)
-}
-
-// DialDatabase is the dial function for database drivers. The `address` argument comes from the
-// driver, which may have already resolved the host name. A connection lasts for one step of a
-// rotation or lease operation. It may receive at most 4 MiB, which limits the rows that a driver
-// buffers in memory.
-func (a Address) DialDatabase(ctx context.Context, _, address string) (net.Conn, error) {
-	if !outbound.AllowlistOf(ctx).Unrestricted {
-		address = a.String() // the list may allow only the name
-	}
-	conn, err := a.dial(ctx, address)
-	if err != nil {
-		return nil, err
-	}
-	return Meter(ctx, outbound.LimitConn(conn, 4<<20), 16), nil
-}
-
 // HTTPError describes a failed request to the given URL, without including any text that the server
 // sent.
 func (s Step) HTTPError(ctx context.Context, u *url.URL, err error) error {
@@ -190,37 +158,4 @@ func (s Step) HTTPError(ctx context.Context, u *url.URL, err error) error {
 			"%s has an address that this node does not send requests to; rotation.webhook_allow in the node's configuration can allow it", u.Host)
 	}
 	return s.NetworkError(ctx, Address{Host: u.Hostname(), Port: port}, err)
-}
-
-// Destinations returns the entries that a vault's outbound allowlist needs for a Target or Users
-// (`of`) with the given options. Each entry is the HOST:PORT of a configured server, or
-// command:NAME. The options may be invalid. The result is used only to reject a configuration
-// early; outbound.Dial enforces the allowlist.
-func Destinations(of any, config map[string]string) []string {
-	if t, ok := of.(interface {
-		Destinations(config map[string]string) []string
-	}); ok {
-		return t.Destinations(config)
-	}
-	return nil
-}
-
-// HostPorts returns HOST:PORT of the valid addresses in the lists.
-func HostPorts(lists ...[]Address) (all []string) {
-	for _, a := range slices.Concat(lists...) {
-		if a.Host != "" && a.Port >= 1 && a.Port <= 65535 {
-			all = append(all, a.String())
-		}
-	}
-	return all
-}
-
-// URLHostPorts returns HOST:PORT of the HTTP and HTTPS URLs. It skips nil and other URLs.
-func URLHostPorts(urls ...*url.URL) (all []string) {
-	for _, u := range urls {
-		if u != nil && u.Hostname() != "" && (u.Scheme == "http" || u.Scheme == "https") {
-			all = append(all, net.JoinHostPort(u.Hostname(), cmp.Or(u.Port(), defaultPorts[u.Scheme])))
-		}
-	}
-	return all
 }

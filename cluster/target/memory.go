@@ -107,3 +107,15 @@ func (c *meteredConn) Read(p []byte) (int, error) {
 	}
 	return n, err
 }
+
+// Recover calls f, and converts a panic into a transient error. Every goroutine that runs a
+// database driver must use it, because a server's response can make a driver panic. An unrecovered
+// panic would crash the leader, and then the next leader when it repeats the call.
+func Recover(kind string, f func() error) (err error) {
+	defer func() {
+		if recover() != nil { // do not report the value, which may contain a secret
+			err = &Error{Kind: kind, Step: "call", Message: "the target's code failed; this is a bug"}
+		}
+	}()
+	return f()
+}

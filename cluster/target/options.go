@@ -1,12 +1,9 @@
 package target
 
 import (
-	"cmp"
-	"crypto/tls"
 	"crypto/x509"
 	"errors"
 	"fmt"
-	"net"
 	"slices"
 	"strconv"
 	"strings"
@@ -111,75 +108,6 @@ func (o *Options) Err() error {
 	return errors.New(strings.Join(o.errs, "; "))
 }
 
-// Address is where a server listens, and how its certificate is checked.
-type Address struct {
-	Host string
-	Port int
-	TLS  *tls.Config // nil: the connection is not encrypted
-
-	ServerName string // value of the "server_name" option
-}
-
-func (a Address) String() string { return net.JoinHostPort(a.Host, strconv.Itoa(a.Port)) }
-
-// Address reads the options host, port, tls, ca and server_name.
-func (o *Options) Address(port int) Address {
-	if o.config["host"] == "" {
-		o.Fail("option host is missing")
-	}
-	return o.OptionalAddress(port)
-}
-
-// OptionalAddress is like Address, but does not require the "host" option.
-func (o *Options) OptionalAddress(port int) Address {
-	a := Address{
-		Host: o.Text("host", ""), Port: o.Number("port", port, 1, 65535), ServerName: o.Text("server_name", ""),
-	}
-	ca, name := o.Text("ca", ""), cmp.Or(a.ServerName, a.Host)
-	switch o.Choice("tls", "verify-full", "require", "disable") {
-	case "verify-full":
-		a.TLS = &tls.Config{ServerName: name, MinVersion: tls.VersionTLS12, RootCAs: o.RootCAs(ca)}
-	case "require":
-		// The connection is encrypted, but the server is not authenticated. This is for servers
-		// whose certificate cannot be checked.
-		a.TLS = &tls.Config{ServerName: name, MinVersion: tls.VersionTLS12, InsecureSkipVerify: true}
-	case "disable":
-		if ca != "" {
-			o.Fail("option ca is of no use with tls=disable")
-		}
-	}
-	return a
-}
-
-// Addresses reads an option that lists HOST or HOST:PORT entries, such as verify_at. The `like`
-// argument supplies the default port and the TLS settings, and should come from Options.Address.
-func (o *Options) Addresses(name string, like Address) []Address {
-	var all []Address
-	for _, text := range o.List(name) {
-		a, ok := like.WithHost(strings.TrimSpace(text))
-		if !ok {
-			o.Fail("option %s: %q is neither HOST nor HOST:PORT", name, text)
-		}
-		all = append(all, a)
-	}
-	return all
-}
-
-// WithHost returns a copy of the address that points to the given HOST or HOST:PORT. The server's
-// certificate must be valid for the "server_name" option if that is set, and for HOST otherwise.
-func (a Address) WithHost(text string) (_ Address, ok bool) {
-	a.Host = strings.Trim(text, "[]")
-	if host, port, err := net.SplitHostPort(text); err == nil {
-		a.Host = host
-		a.Port, _ = strconv.Atoi(port) // an invalid port parses as 0, which is rejected below
-	}
-	if a.TLS != nil {
-		a.TLS = a.TLS.Clone()
-		a.TLS.ServerName = cmp.Or(a.ServerName, a.Host)
-	}
-	return a, a.Host != "" && a.Port >= 1 && a.Port <= 65535
-}
-
 // RootCAs parses the PEM certificates of the "ca" option. If the option is empty, RootCAs returns
 // nil, which selects the system's CAs.
 func (o *Options) RootCAs(ca string) *x509.CertPool {
@@ -188,7 +116,7 @@ func (o *Options) RootCAs(ca string) *x509.CertPool {
 	}
 	pool := x509.NewCertPool()
 	if !pool.AppendCertsFromPEM([]byte(ca)) {
-		o.Fail("option ca holds no PEM certificate")
+		o.Fail("option ca holds no PEM certificate; give a file as ca=@FILE")
 	}
 	return pool
 }

@@ -34,6 +34,9 @@ type Attempt struct {
 	Reset bool
 }
 
+// IsOwnAdmin reports whether the secret being rotated is the one that option admin names.
+func (a Attempt) IsOwnAdmin() bool { return a.Config[OptionAdmin] == a.Vault+"/"+a.Path }
+
 // Target changes the value of a secret at the server that checks it. Each call must return when its
 // context is done, and must be idempotent: the leader repeats it after a crash, an error or a
 // timeout.

@@ -160,10 +160,8 @@ var examples = []struct {
 		"hizo pipeline env set ml/train API_KEY=encrypted",
 	}},
 	{"pipeline show", []string{"hizo pipeline show ml/train"}},
-	{"pipeline identity add", []string{"hizo pipeline identity add ml/train evaluate"}},
-	{"pipeline identity remove", []string{"hizo pipeline identity remove ml/train evaluate"}},
-	{"pipeline allow", []string{"hizo pipeline allow ml/train user/carol group/researchers"}},
-	{"pipeline disallow", []string{"hizo pipeline disallow ml/train user/carol"}},
+	{"pipeline allow", []string{"hizo pipeline allow ml/train user/carol group/researchers workload/ml/evaluate"}},
+	{"pipeline disallow", []string{"hizo pipeline disallow ml/train user/carol workload/ml/evaluate"}},
 	{"pipeline set", []string{"hizo pipeline set ml/train --offline 1h"}},
 	{"pipeline key", []string{"hizo pipeline key ml/train -o train.pub"}},
 	{"pipeline encrypt", []string{

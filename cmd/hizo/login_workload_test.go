@@ -13,7 +13,7 @@ import (
 	"github.com/hizo/hizo/api/apitest"
 	"github.com/hizo/hizo/api/auth/issuer/issuertest"
 	"github.com/hizo/hizo/api/hizov1"
-	"github.com/hizo/hizo/cmd/hizo/internal/settings"
+	"github.com/hizo/hizo/cmd/hizo/internal/command/auth"
 )
 
 // federation is the test identity provider for the scripts and the guide. It signs tokens as
@@ -42,7 +42,7 @@ func newFederation(t *testing.T, c *apitest.Cluster) *federation {
 			http.Error(w, "no", http.StatusForbidden)
 			return
 		}
-		token := f.ci.GitHub(r.URL.Query().Get("audience"), map[string]any{"iss": settings.GitHubIssuer})
+		token := f.ci.GitHub(r.URL.Query().Get("audience"), map[string]any{"iss": auth.GitHubIssuer})
 		_ = json.NewEncoder(w).Encode(map[string]any{"count": 1, "value": token})
 	})
 	return f
@@ -75,7 +75,7 @@ func (f *federation) environ(t *testing.T, dir string) []string {
 		"ACTIONS_ID_TOKEN_REQUEST_TOKEN=of-the-job",
 		"HIZO_KUBERNETES_TOKEN_FILE=" + filepath.Join(dir, "pod-token"),
 		"ISSUER=" + f.ci.URL,
-		"HIZO_ID_TOKEN=" + f.ci.GitLab(f.audience, map[string]any{"iss": settings.GitLabIssuer}),
+		"HIZO_ID_TOKEN=" + f.ci.GitLab(f.audience, map[string]any{"iss": auth.GitLabIssuer}),
 		"SPIFFE_ENDPOINT_SOCKET=" + f.domain.WorkloadAPI(t, "/ns/ml/sa/train", time.Hour),
 	}
 }

@@ -199,9 +199,23 @@ func newParser(grammar any, more ...kong.Option) (*kong.Kong, error) {
 		kong.ValueFormatter(func(v *kong.Value) string { return v.Help }), // keep kong from appending environment variables, which the help texts already name
 		timespan.Flags(),
 		kong.Vars{"role": role.Help},
+		kong.PostBuild(ignoreEmptyVariables),
 	)...)
 	if err == nil {
 		addExamples(parser.Model.Node)
 	}
 	return parser, err
+}
+
+// ignoreEmptyVariables makes an empty environment variable count as unset, as it does for the Python
+// package. Kong would turn an empty path into the working directory.
+func ignoreEmptyVariables(k *kong.Kong) error {
+	return kong.Visit(k.Model, func(node kong.Visitable, next kong.Next) error {
+		if v, ok := node.(*kong.Value); ok {
+			v.Tag.Envs = slices.DeleteFunc(slices.Clone(v.Tag.Envs), func(envTag string) bool {
+				return os.Getenv(envTag) == ""
+			})
+		}
+		return next(nil)
+	})
 }

@@ -76,7 +76,7 @@ func TestRevocationReachesEveryHolder_Slow(t *testing.T) {
 		"binding": {"hizo auth binding delete $N/$N --yes", "bind", all, "jwt"},
 		"issuer":  {"hizo auth issuer delete $N --yes", "", all, "jwt"},
 		"identity": {
-			"hizo pipeline identity remove $N/job $N", "hizo pipeline identity add $N/job $N", all, "jwt",
+			"hizo pipeline disallow $N/job workload/$N/$N", "hizo pipeline allow $N/job workload/$N/$N", all, "jwt",
 		},
 		"pipeline": {"hizo pipeline delete $N/job --yes", "", all, "jwt"},
 		"grant": { // the cache stays, with the remaining variables

@@ -19,12 +19,9 @@ import (
 // the leader.
 func newSinks(
 	c config.Audit, development bool, members *cluster.Directory, log *slog.Logger, metrics prometheus.Registerer,
-) (*sink.Engine, error) {
-	allow, err := c.Networks()
-	if err != nil {
-		return nil, err
-	}
-	dial := target.GuardedDialer(allow, func() []string { return memberHosts(members) }, "audit.sink_allow")
+) *sink.Engine {
+	dial := target.GuardedDialer(c.SinkAllow.Prefixes(), func() []string { return memberHosts(members) },
+		"audit.sink_allow")
 	return sink.New(sink.Config{
 		Kinds: sink.Kinds(), Dial: dial, Directories: c.SinkDirectories, OpenPrivate: gate.OpenPrivate,
 		Logger: log, Metrics: metrics,
@@ -35,7 +32,7 @@ func newSinks(
 			}
 			return cloud.AWSRole
 		},
-	}), nil
+	})
 }
 
 // markSinkDirectories writes a marker file to each audit sink directory, so that other nodes can

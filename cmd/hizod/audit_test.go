@@ -13,11 +13,8 @@ import (
 // An audit archive must be allowed in the nodes' configuration. Otherwise a SecurityEngineer with a
 // second account could move all audit records to their own bucket.
 func TestArchiveNeedsTheNodesConsent(t *testing.T) {
-	engine, err := newSinks(config.Audit{ArchiveBuckets: []string{"https://s3.example.org/audit"}}, false,
+	engine := newSinks(config.Audit{ArchiveBuckets: []string{"https://s3.example.org/audit"}}, false,
 		cluster.NewDirectory(), nil, nil)
-	if err != nil {
-		t.Fatal(err)
-	}
 	for _, c := range []struct {
 		url, bucket, prefix string
 		archive, good       bool
@@ -44,10 +41,7 @@ func TestSinksReachOnlyWhatTheNodeAllows(t *testing.T) {
 	for network, want := range map[string]string{
 		"10.0.0.0/8": "audit.sink_allow", "127.0.0.0/8": "connection refused",
 	} {
-		engine, err := newSinks(config.Audit{SinkAllow: []string{network}}, false, cluster.NewDirectory(), nil, nil)
-		if err != nil {
-			t.Fatal(err)
-		}
+		engine := newSinks(config.Audit{SinkAllow: []string{network}}, false, cluster.NewDirectory(), nil, nil)
 		if err := engine.SendTest(t.Context(), fsm.Cluster{}, local, secret.Bytes{}, fsm.AuditRecord{}); err == nil ||
 			!strings.Contains(err.Error(), want) {
 			t.Errorf("with %s allowed: %v, want %q", network, err, want)

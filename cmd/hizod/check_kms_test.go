@@ -105,10 +105,7 @@ func TestArchiveByRole(t *testing.T) {
 	defer store.Close()
 	ca := string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: store.Certificate().Raw}))
 	settings := config.Audit{SinkAllow: []string{"127.0.0.0/8"}, ArchiveBuckets: []string{store.URL + "/audit"}}
-	engine, err := newSinks(settings, true, cluster.NewDirectory(), slog.New(slog.DiscardHandler), prometheus.NewRegistry())
-	if err != nil {
-		t.Fatal(err)
-	}
+	engine := newSinks(settings, true, cluster.NewDirectory(), slog.New(slog.DiscardHandler), prometheus.NewRegistry())
 	for _, c := range []struct {
 		bucket        string
 		archive, role bool

@@ -2,6 +2,8 @@ package main
 
 import (
 	"context"
+	"errors"
+	"fmt"
 	"net/http"
 	"net/http/httptest"
 	"os"
@@ -9,11 +11,13 @@ import (
 	"path/filepath"
 	"regexp"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
 	"github.com/hizo/hizo/api/observe"
 	"github.com/hizo/hizo/cmd/hizod/internal/config"
+	"github.com/hizo/hizo/crypto/seal"
 	"github.com/hizo/hizo/crypto/seal/pkcs11"
 	"github.com/hizo/hizo/crypto/seal/softhsm"
 )
@@ -77,13 +81,34 @@ func renderConfig(t *testing.T, entrypoint, template, node string, env ...string
 }
 
 func TestCheckCommand(t *testing.T) {
-	file := filepath.Join(t.TempDir(), "hizod.yaml")
+	dir := t.TempDir()
+	file := filepath.Join(dir, "hizod.yaml")
+	private, public := filepath.Join(dir, "private"), filepath.Join(dir, "public")
+	err := errors.Join(os.WriteFile(private, nil, 0o600), os.WriteFile(public, nil, 0o600), os.Chmod(public, 0o644))
+	if err != nil {
+		t.Fatal(err)
+	}
+	withPIN := func(path string) string {
+		return strings.NewReplacer("/usr/lib/softhsm/libsofthsm2.so", public, "/run/hizo/pin", path).Replace(goodConfig)
+	}
+	good, bucket := withPIN(private), "backup: {s3: {endpoint: 'https://s3.example', bucket: b, credentials_file: "
+	t.Setenv("CREDENTIALS_DIRECTORY", "")
 	for text, want := range map[string]string{
-		goodConfig: "",
-		goodConfig + "gossip:\n  listen: 10.0.0.1:7302\n":                "allowed_cidrs",
-		goodConfig + "rotation:\n  webhook_allow: [nowhere]\n":           "webhook_allow",
-		strings.Replace(goodConfig, "node: n1\n", "", 1):                 "node: missing",
-		goodConfig + "rotation:\n  commands: {x: {path: relative/path}}": "relative/path",
+		good:                                  "",
+		withPIN("$CREDENTIALS_DIRECTORY/pin"): "",
+		good + "gossip: {listen: '127.0.0.1:7302'}": "",
+		good + bucket + private + "}}":              "",
+
+		good + "gossip:\n  listen: 10.0.0.1:7302\n":                "allowed_cidrs",
+		good + "rotation:\n  webhook_allow: [nowhere]\n":           "webhook_allow",
+		strings.Replace(good, "node: n1\n", "", 1):                 "node: missing",
+		good + "rotation:\n  commands: {x: {path: relative/path}}": "relative/path",
+
+		withPIN(public):                                "pin_file: " + public + " has mode 0644",
+		withPIN(dir + "/none"):                         "pin_file: stat",
+		strings.Replace(good, public, dir+"/none", 1):  "module: stat",
+		good + "backup: {directory: " + dir + "/none}": "does not exist",
+		good + bucket + public + "}}":                  "credentials_file: " + public + " has mode 0644",
 	} {
 		if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
 			t.Fatal(err)
@@ -170,13 +195,25 @@ func TestSofthsmCommand(t *testing.T) {
 		t.Error(err)
 	}
 
-	for range 2 {
-		if err := (&softhsmCmd{Label: "other", Dir: filepath.Join(dir, "labeled")}).Run(quiet); err != nil {
-			t.Fatal(err)
-		}
+	// A missing PIN file is created for a new token, but never for an existing one.
+	if err := os.Remove(pin); err != nil {
+		t.Fatal(err)
 	}
-	if info, err := os.Stat(filepath.Join(dir, "labeled", "other.pin")); err != nil || info.Mode().Perm() != 0o600 {
-		t.Errorf("%v, %v", info, err)
+	if err := (&softhsmCmd{Config: file, Dir: filepath.Join(dir, "token")}).Run(quiet); !errors.Is(err, os.ErrNotExist) {
+		t.Errorf("an existing token without its PIN file: %v", err)
+	}
+	write(file, strings.Replace(text, "hizo-n1", "other", 1))
+	if err := (&softhsmCmd{Config: file, Dir: filepath.Join(dir, "other")}).Run(quiet); err != nil {
+		t.Fatal(err)
+	}
+	other := pkcs11.Config{Module: module, TokenLabel: "other", PINFile: pin}
+	if _, err := pkcs11.Open(other); !errors.Is(err, seal.ErrNoToken) ||
+		!strings.Contains(err.Error(), softhsm.ConfEnv) {
+		t.Errorf("with the directory of another token: %v", err)
+	}
+	t.Setenv(softhsm.ConfEnv, filepath.Join(dir, "other", "softhsm2.conf"))
+	if s, err = pkcs11.Open(other); err != nil || s.Close() != nil {
+		t.Errorf("with the generated PIN: %v", err)
 	}
 }
 
@@ -203,5 +240,43 @@ func TestHelpGroupsCommands(t *testing.T) {
 	order := regexp.MustCompile(`(?s)\nRun:\n +server .* dev .* check .* health .*\nDisaster recovery:\n.*\nSetup:\n`)
 	if err != nil || !order.Match(out) {
 		t.Errorf("%v:\n%s", err, out)
+	}
+}
+
+// Commands that are not a node hold keys too, so they write no core dump either.
+func TestCommandsDisableCoreDumps(t *testing.T) {
+	hizod, err := buildServer()
+	if err != nil {
+		t.Fatal(err)
+	}
+	// The key is read from a FIFO, so opening it returns once the command is running.
+	key := filepath.Join(t.TempDir(), "key")
+	if err := syscall.Mkfifo(key, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	cmd := exec.CommandContext(t.Context(), hizod, "tpm", "approve", "--key", key, "7="+strings.Repeat("ab", 32))
+	if err := cmd.Start(); err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _ = cmd.Wait() }()
+	w, err := os.OpenFile(key, os.O_WRONLY, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer w.Close()
+	limits, err := os.ReadFile(fmt.Sprintf("/proc/%d/limits", cmd.Process.Pid))
+	if !regexp.MustCompile(`core file size +0 +0 `).Match(limits) {
+		t.Errorf("%s%v", limits, err)
+	}
+}
+
+func TestErrorsHaveNoControlCharacters(t *testing.T) {
+	hizod, err := buildServer()
+	if err != nil {
+		t.Fatal(err)
+	}
+	out, _ := exec.Command(hizod, "check", "--config", "/none/\a").CombinedOutput()
+	if !strings.Contains(string(out), "/none/\uFFFD") {
+		t.Errorf("%q", out)
 	}
 }

@@ -5,18 +5,25 @@ import (
 	"fmt"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/hizo/hizo/cmd/hizod/internal/config"
 )
 
-// hardenProcess keeps keys out of core dumps and away from other processes of this user. If
-// lockMemory is true, it also keeps them out of swap.
-func hardenProcess(lockMemory bool) error {
+// hardenProcess keeps keys out of core dumps and away from other processes of this user. It
+// runs before every command, because most read a PIN, a key or a share.
+func hardenProcess() error {
 	if err := unix.Setrlimit(unix.RLIMIT_CORE, &unix.Rlimit{}); err != nil {
 		return fmt.Errorf("switching core dumps off: %w", err)
 	}
 	if err := unix.Prctl(unix.PR_SET_DUMPABLE, 0, 0, 0, 0); err != nil {
 		return fmt.Errorf("switching ptrace and core dumps off: %w", err)
 	}
-	if !lockMemory {
+	return nil
+}
+
+// lockMemory keeps keys out of swap, if the configuration asks for it.
+func lockMemory(cfg *config.Config) error {
+	if !cfg.MemoryLock {
 		return nil
 	}
 	// MCL_ONFAULT locks each page on first use. Without it, the kernel would immediately allocate

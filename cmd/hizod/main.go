@@ -11,7 +11,9 @@ import (
 	"fmt"
 	"os"
 	"os/signal"
+	"strings"
 	"syscall"
+	"unicode"
 
 	"github.com/alecthomas/kong"
 
@@ -24,7 +26,7 @@ import (
 type cli struct {
 	Server serverCmd `cmd:"" group:"run" help:"Run one node."`
 	Dev    dev.Cmd   `cmd:"" group:"run" help:"Run a development cluster on this machine."`
-	Check  checkCmd  `cmd:"" group:"run" help:"Validate a configuration file and its KMS peer keys without starting the node."`
+	Check  checkCmd  `cmd:"" group:"run" help:"Validate a configuration, the files that it names and its KMS peer keys without starting the node."`
 	Health healthCmd `cmd:"" group:"run" help:"Check whether the node is alive. Use --ready to check whether it can serve clients. Exits with 1 on failure."`
 
 	Restore restoreCmd `cmd:"" group:"recovery" help:"Restore a backup as a single-node cluster. Stop this node first."`
@@ -61,6 +63,11 @@ func main() {
 	if err != nil {
 		fatal(usageError(err))
 	}
+	if ctx.Command() != "dev" { // its keys are in files anyway, and --exec would inherit the limit
+		if err := hardenProcess(); err != nil {
+			fatal(err)
+		}
+	}
 	flags.Dev.JSON = flags.JSON
 	defer daemon.Log.Flush()
 	if err := ctx.Run(output{stdout: os.Stdout, json: flags.JSON}); err != nil {
@@ -95,7 +102,13 @@ func fatal(err error) {
 		code = coded.ExitCode()
 	}
 	if text := err.Error(); text != "" {
-		fmt.Fprintln(daemon.Log, "hizod:", text)
+		// An error can quote an unverified file, such as a backup, so keep it from controlling the terminal.
+		fmt.Fprintln(daemon.Log, "hizod:", strings.Map(func(r rune) rune {
+			if r != '\n' && r != '\t' && unicode.IsControl(r) {
+				return unicode.ReplacementChar
+			}
+			return r
+		}, text))
 	}
 	exit(code)
 }

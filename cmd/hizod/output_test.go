@@ -51,7 +51,7 @@ var jsonCommands = []struct{ command, args, field, logs string }{
 		command: "pgbouncer", logs: "listening",
 		args: "--listen 127.0.0.1:0 --no-tls --auth-file key.pem --key-file key.pem --pid-file pid --roles app",
 	},
-	{command: "softhsm", args: "--dir hsm --label n1", field: "serial"},
+	{command: "softhsm", args: "--dir hsm --config hsm.yaml", field: "serial"},
 	{command: "tpm prepare", args: "--config tpm.yaml", field: "fingerprint"},
 	{command: "tpm boot-state", args: "--config boot.yaml", field: "boot_state"},
 	{command: "tpm approve", args: "--key key.pem 7=" + strings.Repeat("ab", 32), field: "approval"},
@@ -97,6 +97,7 @@ func TestCommandsPrintJSON_Slow(t *testing.T) {
 		"software.yaml": fmt.Sprintf(
 			"seal: {type: software}, web: {listen: '127.0.0.1:%d', name: hizo.example, certificate: %s/web.pem}",
 			ports[2], dir),
+		"hsm.yaml":   "seal: {type: pkcs11, pkcs11: {module: libsofthsm2.so, token_label: n1, pin_file: pin}}",
 		"probe.yaml": fmt.Sprintf("seal: {type: software}, observe: {listen: '%s'}", probe.Listener.Addr()),
 		"tpm.yaml":   fmt.Sprintf("seal: {type: tpm, tpm: {device: %s}}", chip.Socket),
 		"boot.yaml": fmt.Sprintf("seal: {type: tpm, tpm: {device: %s, "+

@@ -125,7 +125,7 @@ func TestFirstWeek(t *testing.T) {
 			"\n! hizo secret export ml/app 2>&1",
 			"\none" + values + ",new\nhizo: permission denied: user/carol cannot reveal"},
 		{"use in CI", `hizo workload create ml/ci
-			hizo pipeline identity add ml/app-prod ci
+			hizo pipeline allow ml/app-prod workload/ml/ci
 			hizo auth issuer put gitlab --gitlab --keys jwks.json --audience hizo-ci
 			hizo auth binding put ml/ci --issuer gitlab --workload ci --match project_path=org/model
 			unset HIZO_TOKEN_FILE

@@ -42,7 +42,7 @@ func (c *recoverCmd) Run(out output) error {
 }
 
 func (c *recoverCmd) recover(ctx context.Context, cfg *config.Config, log *slog.Logger, out output) (err error) {
-	if err := hardenProcess(cfg.MemoryLock); err != nil {
+	if err := lockMemory(cfg); err != nil {
 		return err
 	}
 	s, err := openNodeSeal(cfg, log)
@@ -193,7 +193,7 @@ func readReport(path string) (string, error) {
 // was declared lost. If such nodes were still running, they could form a second cluster (split
 // brain).
 func checkUnreachable(ctx context.Context, plan *recovery.Plan) error {
-	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	probing, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	var mu sync.Mutex
 	var wg sync.WaitGroup
@@ -203,7 +203,7 @@ func checkUnreachable(ctx context.Context, plan *recovery.Plan) error {
 			continue
 		}
 		wg.Go(func() {
-			conn, err := transport.TCP{}.Dial(ctx, m.PeerAddr)
+			conn, err := transport.TCP{}.Dial(probing, m.PeerAddr)
 			if err != nil {
 				return
 			}
@@ -214,6 +214,9 @@ func checkUnreachable(ctx context.Context, plan *recovery.Plan) error {
 		})
 	}
 	wg.Wait()
+	if ctx.Err() != nil { // a canceled dial says nothing about the node
+		return fmt.Errorf("nothing was changed: %w", context.Cause(ctx))
+	}
 	if len(alive) > 0 {
 		return fmt.Errorf("these nodes are still reachable: %s. A running node is not lost: bring it back, or stop it "+
 			"permanently. Nothing was changed", strings.Join(alive, ", "))

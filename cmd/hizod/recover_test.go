@@ -52,3 +52,15 @@ func TestUnfinishedRecoveryNeedsConfirmation(t *testing.T) {
 		}
 	}
 }
+
+// An interrupted probe does not prove that a node is unreachable.
+func TestInterruptedProbeStopsRecovery(t *testing.T) {
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+	plan := &recovery.Plan{Code: "c0de", Lost: []fsm.Member{{ID: "n2", PeerAddr: "127.0.0.1:1"}}}
+	var carried finished
+	err := (&recoverCmd{Confirm: "c0de"}).finish(ctx, &carried, plan, fsm.Recovered{}, quiet)
+	if err == nil || carried != 0 {
+		t.Errorf("%v; carried out %d times", err, carried)
+	}
+}

@@ -2,6 +2,7 @@ package main
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -55,14 +56,14 @@ func (c *restoreCmd) Run(out output) error {
 }
 
 func (c *restoreCmd) restore(ctx context.Context, cfg *config.Config, log *slog.Logger, out output) error {
-	if err := hardenProcess(cfg.MemoryLock); err != nil {
+	if err := lockMemory(cfg); err != nil {
 		return err
 	}
 	trust, err := c.trust()
 	if err != nil {
 		return err
 	}
-	outside, err := c.readCheckpoint(trust)
+	note, err := c.readCheckpoint(trust)
 	if err != nil {
 		return err
 	}
@@ -78,6 +79,15 @@ func (c *restoreCmd) restore(ctx context.Context, cfg *config.Config, log *slog.
 	if err != nil {
 		return err
 	}
+	var outside *recovery.Head
+	if note != nil {
+		if warning, err := report.CheckCheckpoint(*note); err != nil {
+			return fmt.Errorf("%s: %w", c.Checkpoint, err)
+		} else if warning != "" {
+			fmt.Fprintf(os.Stderr, "Warning: %s.\n", warning)
+		}
+		outside = &recovery.Head{Size: note.Size, Root: note.Root[:], Time: note.Time}
+	}
 	h := report.Header
 	fmt.Fprintf(os.Stderr, "The backup is verified: cluster %s %s, made %s, %d audit records.\n", h.Cluster, h.Name,
 		audit.TimeText(report.Time), h.Records)
@@ -90,10 +100,14 @@ func (c *restoreCmd) restore(ctx context.Context, cfg *config.Config, log *slog.
 	if _, err := recovery.CheckRollback(h.Records, report.OwnCheckpoint(), outside, c.Waive); err != nil {
 		return err
 	}
+	if outside != nil {
+		fmt.Fprintf(os.Stderr, "The checkpoint is from %s. Changes after both it and the backup are lost, and can't be counted.\n",
+			audit.TimeText(outside.Time))
+	}
 	if err := checkTime(cfg.Clock(), h, outside, stated); err != nil {
 		return err
 	}
-	seed, who, err := c.collectShares(h)
+	seed, who, err := c.collectShares(ctx, h)
 	if err != nil {
 		return err
 	}
@@ -126,7 +140,7 @@ func (c *restoreCmd) trust() (audit.Trust, error) {
 
 // readCheckpoint reads the audit checkpoint from the file that --checkpoint names. It returns nil
 // if the flag is not set. The restore compares this checkpoint with the audit log in the backup.
-func (c *restoreCmd) readCheckpoint(trust audit.Trust) (*recovery.Head, error) {
+func (c *restoreCmd) readCheckpoint(trust audit.Trust) (*audit.Note, error) {
 	if c.Checkpoint == "" {
 		return nil, nil
 	}
@@ -141,7 +155,7 @@ func (c *restoreCmd) readCheckpoint(trust audit.Trust) (*recovery.Head, error) {
 	if origin := audit.Origin(trust.Cluster); note.Origin != origin && !strings.HasPrefix(note.Origin, origin+"/") {
 		return nil, fmt.Errorf("%s belongs to another cluster: %s", c.Checkpoint, note.Origin)
 	}
-	return &recovery.Head{Size: note.Size, Root: note.Root[:], Time: note.Time}, nil
+	return &note, nil
 }
 
 // statedTime returns the value of --time, or the zero time if the flag is not set.
@@ -208,7 +222,7 @@ func verifyBackup(open func() (io.ReadCloser, error), trust audit.Trust) (audit.
 
 // collectShares reads the key holders' unseal shares until it has the required number, and combines
 // them. An invalid share is rejected immediately, with an error that identifies it.
-func (c *restoreCmd) collectShares(h backup.Header) (seed secret.Bytes, who []int, err error) {
+func (c *restoreCmd) collectShares(ctx context.Context, h backup.Header) (seed secret.Bytes, who []int, err error) {
 	var deal shares.Deal
 	if err := deal.UnmarshalBinary(h.Deal); err != nil {
 		return seed, nil, fmt.Errorf("the backup's key holders: %w", err)
@@ -223,8 +237,16 @@ func (c *restoreCmd) collectShares(h backup.Header) (seed secret.Bytes, who []in
 	if err != nil {
 		return seed, nil, err
 	}
+	if c.prompts() { // an interrupted prompt would leave echo off
+		before, err := term.GetState(int(os.Stdin.Fd()))
+		if err != nil {
+			return seed, nil, err
+		}
+		defer func() { _ = term.Restore(int(os.Stdin.Fd()), before) }()
+	}
 	for len(have) < int(deal.Threshold) {
-		text, err := next(len(have))
+		count := len(have)
+		text, err := readInterruptibly(ctx, func() (string, error) { return next(count) })
 		if errors.Is(err, io.EOF) {
 			return seed, nil, &shares.TooFewError{Have: len(have), Need: int(deal.Threshold)}
 		}
@@ -251,6 +273,26 @@ func (c *restoreCmd) collectShares(h backup.Header) (seed secret.Bytes, who []in
 	slices.Sort(who)
 	seed, err = deal.Combine(have)
 	return seed, who, err
+}
+
+// readInterruptibly returns the result of `read`, or an error as soon as ctx is done. The read then
+// continues until the program exits.
+func readInterruptibly(ctx context.Context, read func() (string, error)) (string, error) {
+	var text string
+	done := make(chan error, 1)
+	if ctx.Err() == nil {
+		go func() {
+			var err error
+			text, err = read()
+			done <- err
+		}()
+	}
+	select {
+	case err := <-done:
+		return text, err
+	case <-ctx.Done():
+		return "", fmt.Errorf("nothing was changed: %w", context.Cause(ctx))
+	}
 }
 
 // prompts reports whether the shares are entered interactively on a terminal.
@@ -291,7 +333,7 @@ func (c *restoreCmd) shareSource(need int) (func(have int) (string, error), erro
 				return text, nil
 			}
 		}
-		return "", errors.Join(lines.Err(), io.EOF)
+		return "", cmp.Or(lines.Err(), io.EOF)
 	}, nil
 }
 

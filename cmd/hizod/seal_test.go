@@ -14,7 +14,6 @@ import (
 	"github.com/hizo/hizo/cmd/hizod/internal/config"
 	"github.com/hizo/hizo/crypto/seal/softhsm"
 	"github.com/hizo/hizo/crypto/seal/softhsm/quirktest"
-	"github.com/hizo/hizo/crypto/secret"
 	"github.com/hizo/hizo/transport/freeport"
 )
 
@@ -105,7 +104,7 @@ func TestTokenFaults_Slow(t *testing.T) {
 	pin, fp := n.read(token.PINFile), n.read(identity)
 
 	t.Log("another token with the same label and PIN")
-	other, err := softhsm.ProvisionPIN(t.TempDir(), token.TokenLabel, secret.Copy([]byte(strings.TrimSpace(pin))))
+	other, err := softhsm.ProvisionWithPINFile(t.TempDir(), token.TokenLabel, token.PINFile)
 	n.must(err)
 	n.conf = other.Conf
 	n.fails("connect the node's own HSM", "server", "identity", "recover")

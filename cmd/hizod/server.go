@@ -2,31 +2,25 @@ package main
 
 import (
 	"context"
-	"crypto/sha256"
-	"encoding/hex"
 	"errors"
 	"fmt"
-	"io/fs"
 	"log/slog"
 	"net"
 	"os"
 	"os/signal"
 	"path/filepath"
-	"strings"
 	"syscall"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/hizo/hizo/api"
-	"github.com/hizo/hizo/api/bootstrap"
 	"github.com/hizo/hizo/cluster"
 	"github.com/hizo/hizo/cluster/target"
 	"github.com/hizo/hizo/cmd/hizod/internal/config"
 	"github.com/hizo/hizo/cmd/hizod/internal/reload"
 	"github.com/hizo/hizo/cmd/internal/about"
 	"github.com/hizo/hizo/cmd/internal/daemon"
-	"github.com/hizo/hizo/crypto/seal"
 	"github.com/hizo/hizo/transport"
 )
 
@@ -64,7 +58,7 @@ func (c *serverCmd) Run(out output) error {
 // seal, the peer port, the node and the client port. It stops them in reverse order. It registers
 // the certificate files in `settings`, so that SIGHUP reloads them.
 func serve(ctx context.Context, cfg *config.Config, log *slog.Logger, settings *reload.Set) (err error) {
-	if err := hardenProcess(cfg.MemoryLock); err != nil {
+	if err := lockMemory(cfg); err != nil {
 		return err
 	}
 	if err := os.MkdirAll(cfg.DataDir, 0o700); err != nil {
@@ -111,10 +105,7 @@ func serve(ctx context.Context, cfg *config.Config, log *slog.Logger, settings *
 	if err != nil {
 		return err
 	}
-	sinks, err := newSinks(cfg.Audit, cfg.Development, directory, log, metrics)
-	if err != nil {
-		return err
-	}
+	sinks := newSinks(cfg.Audit, cfg.Development, directory, log, metrics)
 	// Write the marker files in the audit sink directories in the background, so that a hung
 	// network file system cannot block startup.
 	go markSinkDirectories(cfg.Audit, cfg.Node, log)
@@ -230,93 +221,4 @@ func forwardToLeader(l net.Listener, log *slog.Logger, node *cluster.Node, mux *
 	return transport.NewSplicer(l, transport.SpliceConfig{
 		Mux: mux, Leader: node.ProxyTarget, Changed: node.LeaderChanged, Logger: log,
 	})
-}
-
-// joinCluster waits for the join token file to appear, and then keeps trying to join the cluster
-// until it succeeds.
-func joinCluster(ctx context.Context, cfg *config.Config, log *slog.Logger, node *cluster.Node, fp string) error {
-	if cfg.Join == nil || node.Initialized() {
-		return nil
-	}
-	told, warned := false, ""
-	var rejected [sha256.Size]byte // hash of the last token that the cluster rejected
-	for {
-		token, err := seal.ReadSecretFile(cfg.Join.TokenFile)
-		switch {
-		case errors.Is(err, fs.ErrNotExist):
-			if !told {
-				told = true
-				log.Info("waiting for a join token; on a machine with access to the cluster: hizo cluster join-token --node NAME --fingerprint KEY",
-					"node", cfg.Node, "key_sha256", fp, "token_file", cfg.Join.TokenFile)
-			}
-		case err != nil:
-			return fmt.Errorf("join.token_file: %w", err)
-		case sha256.Sum256(token.Reveal()) == rejected:
-			token.Wipe()
-		default:
-			err := node.Membership().Join(ctx, strings.TrimSpace(string(token.Reveal())))
-			tried := sha256.Sum256(token.Reveal())
-			token.Wipe()
-			if err == nil {
-				log.Info("joined; next, a SecurityEngineer approves this node: hizo cluster approve NODE", "node",
-					cfg.Node, "key_sha256", fp)
-				return nil
-			}
-			if ctx.Err() != nil || errors.Is(err, cluster.ErrAlreadyInitialized) {
-				return nil
-			}
-			if errors.Is(err, cluster.ErrJoinToken) {
-				// A replaced node often still has its predecessor's used token.
-				rejected = tried
-				log.Warn("the join token was rejected; waiting for a new one in the file", "node", cfg.Node,
-					"key_sha256", fp, "token_file", cfg.Join.TokenFile, "error", err)
-			} else if now := string(tried[:]) + err.Error(); now != warned {
-				// Log each error only once per join token, because this loop runs five times a second.
-				warned = now
-				log.Warn("joining failed; trying again, also when the file changes", "token_file",
-					cfg.Join.TokenFile, "error", err)
-			}
-		}
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-time.After(200 * time.Millisecond):
-		}
-	}
-}
-
-// bootstrapFile is the content of the file that `hizo cluster init` reads. The file exists while
-// this node waits to be initialized.
-type bootstrapFile struct {
-	path  string
-	token string
-}
-
-func (b *bootstrapFile) write(cfg *config.Config, key [32]byte) error {
-	f := bootstrap.File{
-		Node: cfg.Node, Address: cfg.Clients.Advertise, KeySHA256: hex.EncodeToString(key[:]),
-		Token: bootstrap.NewToken(),
-	}
-	b.token = f.Token
-	return f.Write(b.path)
-}
-
-func (b *bootstrapFile) remove(log *slog.Logger) {
-	if err := os.Remove(b.path); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		log.Warn("the bootstrap file could not be deleted; its token does not work any more", "error", err)
-	}
-}
-
-func (b *bootstrapFile) removeOnceInitialized(ctx context.Context, log *slog.Logger, node *cluster.Node) {
-	if b.token == "" {
-		return
-	}
-	for !node.Initialized() {
-		select {
-		case <-ctx.Done():
-			return
-		case <-node.Store().Changed():
-		}
-	}
-	b.remove(log)
 }

@@ -22,9 +22,7 @@ type tpmCmd struct {
 }
 
 func (c *tpmCmd) load() (node string, _ tpm.Config, _ error) {
-	if err := hardenProcess(false); err != nil {
-		return "", tpm.Config{}, err
-	}
+
 	cfg, err := config.Load(c.Config)
 	if err != nil {
 		return "", tpm.Config{}, err

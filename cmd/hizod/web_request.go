@@ -36,10 +36,7 @@ func (c *webRequestCmd) Run(out output) error {
 	if cfg.Web == nil {
 		return fmt.Errorf("%s has no section web: add listen, name and certificate (docs/operate/web-ui.md)", c.Config)
 	}
-	// Disable core dumps and ptrace first, because this process will hold the web UI's private key.
-	if err := hardenProcess(false); err != nil {
-		return err
-	}
+
 	if err := os.MkdirAll(cfg.DataDir, 0o700); err != nil {
 		return fmt.Errorf("data_dir: %w", err)
 	}

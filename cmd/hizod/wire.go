@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
-	"net/netip"
 	"os"
 	"path/filepath"
 
@@ -42,11 +41,7 @@ import (
 func openSeal(cfg config.Seal, log *slog.Logger) (seal.Seal, error) {
 	switch cfg.Type {
 	case "pkcs11":
-		p := cfg.PKCS11
-		return pkcs11.Open(pkcs11.Config{
-			Module: p.Module, TokenLabel: p.TokenLabel, TokenSerial: p.TokenSerial,
-			PINFile: p.PINFile, KeyPrefix: p.KeyPrefix, RejectionFile: cfg.RejectionFile, Identity: cfg.Identity,
-		})
+		return pkcs11.Open(pkcs11Config(cfg))
 	case "tpm":
 		t, err := cfg.TPM.Load()
 		if err != nil {
@@ -72,17 +67,21 @@ func openSeal(cfg config.Seal, log *slog.Logger) (seal.Seal, error) {
 	return nil, fmt.Errorf("seal.type: %q is unknown", cfg.Type)
 }
 
+func pkcs11Config(cfg config.Seal) pkcs11.Config {
+	p := cfg.PKCS11
+	return pkcs11.Config{
+		Module: p.Module, TokenLabel: p.TokenLabel, TokenSerial: p.TokenSerial,
+		PINFile: p.PINFile, KeyPrefix: p.KeyPrefix, RejectionFile: cfg.RejectionFile, Identity: cfg.Identity,
+	}
+}
+
 // openScratchSeal creates temporary keys in the configured HSM or TPM, and returns a seal that uses
 // them. For a software seal, it uses a temporary key file. The caller must close the seal, and then
 // call `remove` to delete the keys.
 func openScratchSeal(cfg config.Seal) (s seal.Seal, remove func() error, err error) {
 	switch cfg.Type {
 	case "pkcs11":
-		p := cfg.PKCS11
-		scratch, err := pkcs11.NewScratch(pkcs11.Config{
-			Module: p.Module, TokenLabel: p.TokenLabel, TokenSerial: p.TokenSerial, PINFile: p.PINFile,
-			RejectionFile: cfg.RejectionFile,
-		})
+		scratch, err := pkcs11.NewScratch(pkcs11Config(cfg))
 		if err != nil {
 			return nil, nil, err
 		}
@@ -142,14 +141,7 @@ func rotationTargets(cfg config.Rotation, members *cluster.Directory) (map[strin
 	if err != nil {
 		return nil, err
 	}
-	guard := target.Guard{Cluster: func() []string { return memberHosts(members) }}
-	for _, text := range cfg.WebhookAllow {
-		prefix, err := netip.ParsePrefix(text)
-		if err != nil {
-			return nil, fmt.Errorf("rotation.webhook_allow: %q is not a network such as 10.7.0.0/16", text)
-		}
-		guard.Allow = append(guard.Allow, prefix.Masked())
-	}
+	guard := target.Guard{Allow: cfg.WebhookAllow.Prefixes(), Cluster: func() []string { return memberHosts(members) }}
 	return map[string]target.Target{
 		"generated":  generated.New(),
 		"postgresql": postgres.New(),
@@ -224,11 +216,7 @@ func openNode(
 		},
 	}
 	if cfg.Gossip.Listen != "" {
-		start, err := gossipStarter(cfg.Gossip, log)
-		if err != nil {
-			return nil, err
-		}
-		conf.Gossip = start
+		conf.Gossip = gossipStarter(cfg.Gossip, log)
 	}
 	return cluster.Open(conf, tasks...)
 }

@@ -3,7 +3,6 @@ package main
 import (
 	"testing"
 
-	"github.com/hizo/hizo/cluster"
 	"github.com/hizo/hizo/cmd/hizod/internal/config"
 )
 
@@ -26,11 +25,8 @@ func TestWebhookAllow(t *testing.T) {
 		"10.7.0.0/16": false, "fd00::/8": false, "10.7.0.1": true, "everywhere": true,
 	} {
 		cfg, err := config.Parse([]byte(goodConfig + "rotation:\n  webhook_allow: [\"" + text + "\"]\n"))
-		if err != nil {
-			t.Fatal(err)
-		}
-		if _, err := rotationTargets(cfg.Rotation, cluster.NewDirectory()); (err != nil) != wrong {
-			t.Errorf("webhook_allow %s: %v", text, err)
+		if (err != nil) != wrong || !wrong && cfg.Rotation.WebhookAllow.Prefixes()[0].String() != text {
+			t.Errorf("%s: %v", text, err)
 		}
 	}
 }

@@ -50,9 +50,7 @@ func New(key []byte) (*Cipher, error) {
 // Seal encrypts plaintext and binds it to the additional data aad. The result is Overhead bytes
 // longer than plaintext.
 func (c *Cipher) Seal(plaintext, aad []byte) []byte {
-	out := make([]byte, 1, Overhead+len(plaintext))
-	out[0] = format
-	return c.aead.Seal(out, nil, plaintext, aad)
+	return c.AppendSeal(make([]byte, 0, Overhead+len(plaintext)), plaintext, aad)
 }
 
 // AppendSeal is like Seal, but appends the ciphertext to dst, which must not overlap plaintext or

@@ -155,12 +155,7 @@ func wrapper(root Root) (*aesgcm.Cipher, error) {
 	if !root.Valid() {
 		return nil, ErrRoot
 	}
-	k, err := derive(root.key, nil, "hizo/keyring/wrap/v1", 32)
-	if err != nil {
-		return nil, err
-	}
-	defer k.Wipe()
-	return aesgcm.New(k.Reveal())
+	return deriveCipher(root.key, nil, "hizo/keyring/wrap/v1")
 }
 
 // Cluster returns the cluster that the keyring belongs to.
@@ -320,12 +315,7 @@ func (kr *Keyring) get(purpose string, generation uint32) (*key, error) {
 
 // newKey returns a key for the given key material, and takes ownership of raw.
 func newKey(raw secret.Bytes) (*key, error) {
-	enc, err := derive(raw, nil, "hizo/key/encrypt/v1", 32)
-	if err != nil {
-		return nil, err
-	}
-	defer enc.Wipe()
-	a, err := aesgcm.New(enc.Reveal())
+	a, err := deriveCipher(raw, nil, "hizo/key/encrypt/v1")
 	if err != nil {
 		return nil, err
 	}

@@ -116,6 +116,16 @@ func derive(key secret.Bytes, salt []byte, info string, n int) (secret.Bytes, er
 	return secret.New(b), nil
 }
 
+// deriveCipher returns AES-256-GCM under a key that is derived from `key`.
+func deriveCipher(key secret.Bytes, salt []byte, info string) (*aesgcm.Cipher, error) {
+	k, err := derive(key, salt, info, aesgcm.KeySize)
+	if err != nil {
+		return nil, err
+	}
+	defer k.Wipe()
+	return aesgcm.New(k.Reveal())
+}
+
 // WrapForNodes encrypts the root key with AES-256-GCM, under a key derived from nodeSecret. That
 // secret is reconstructed from the nodes' Shamir shares, and must have at least 32 bytes. The
 // result has RootSize+aesgcm.Overhead bytes. WrapForNodes returns ErrRoot if the root key is
@@ -124,12 +134,7 @@ func WrapForNodes(nodeSecret secret.Bytes, root Root, ctx Context) ([]byte, erro
 	if !root.Valid() {
 		return nil, ErrRoot
 	}
-	key, err := derive(nodeSecret, nil, "hizo/root/nodes/key/v1", 32)
-	if err != nil {
-		return nil, err
-	}
-	defer key.Wipe()
-	a, err := aesgcm.New(key.Reveal())
+	a, err := deriveCipher(nodeSecret, nil, "hizo/root/nodes/key/v1")
 	if err != nil {
 		return nil, err
 	}
@@ -140,12 +145,7 @@ func WrapForNodes(nodeSecret secret.Bytes, root Root, ctx Context) ([]byte, erro
 // modified, or if nodeSecret or ctx does not match. It returns ErrRoot if the plaintext is not a
 // root key. A nodeSecret shorter than 32 bytes is also an error.
 func OpenForNodes(nodeSecret secret.Bytes, wrapped []byte, ctx Context) (Root, error) {
-	key, err := derive(nodeSecret, nil, "hizo/root/nodes/key/v1", 32)
-	if err != nil {
-		return Root{}, err
-	}
-	defer key.Wipe()
-	a, err := aesgcm.New(key.Reveal())
+	a, err := deriveCipher(nodeSecret, nil, "hizo/root/nodes/key/v1")
 	if err != nil {
 		return Root{}, err
 	}

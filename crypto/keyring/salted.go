@@ -36,12 +36,7 @@ type saltedCipher struct {
 }
 
 func (s *salted) derive(salt [saltSize]byte) (*aesgcm.Cipher, error) {
-	k, err := derive(s.base, salt[:], "hizo/key/salted/encrypt/v1", aesgcm.KeySize)
-	if err != nil {
-		return nil, err
-	}
-	defer k.Wipe()
-	return aesgcm.New(k.Reveal())
+	return deriveCipher(s.base, salt[:], "hizo/key/salted/encrypt/v1")
 }
 
 // nextCipher returns the cipher for the next message.

@@ -233,6 +233,19 @@ func ReadFile(ctx context.Context, s Seal, path, name string) ([]byte, error) {
 // maxSecretFile is the maximum size of PIN and key files, in bytes.
 const maxSecretFile = 4 << 20
 
+// CheckSecretMode returns ErrPermissions unless `mode`, the mode of the file at path, is that of a
+// pipe, or of a regular file without permissions for group or others.
+func CheckSecretMode(path string, mode fs.FileMode) error {
+	switch {
+	case mode&fs.ModeNamedPipe != 0:
+	case !mode.IsRegular():
+		return fmt.Errorf("%s is neither a file nor a pipe: %w", path, ErrPermissions)
+	case mode.Perm()&0o077 != 0:
+		return fmt.Errorf("%s has mode %04o: %w", path, mode.Perm(), ErrPermissions)
+	}
+	return nil
+}
+
 // ReadSecretFile reads a PIN or key of at most 4 MiB. The caller must wipe the result.
 //
 // The path must be a pipe, such as /dev/fd/3, or a private regular file. A file is private if this
@@ -249,17 +262,12 @@ func ReadSecretFile(path string) (secret.Bytes, error) {
 	if err != nil {
 		return secret.Bytes{}, err
 	}
-	switch mode := info.Mode(); {
-	case mode.IsRegular():
-		if mode.Perm()&0o077 != 0 {
-			return secret.Bytes{}, fmt.Errorf("%s has mode %04o: %w", path, mode.Perm(), ErrPermissions)
-		}
-		if st, ok := info.Sys().(*syscall.Stat_t); ok && st.Uid != 0 && int(st.Uid) != os.Geteuid() {
-			return secret.Bytes{}, fmt.Errorf("%s belongs to user %d: %w", path, st.Uid, ErrPermissions)
-		}
-	case mode&fs.ModeNamedPipe != 0:
-	default:
-		return secret.Bytes{}, fmt.Errorf("%s is neither a file nor a pipe: %w", path, ErrPermissions)
+	if err := CheckSecretMode(path, info.Mode()); err != nil {
+		return secret.Bytes{}, err
+	}
+	if st, ok := info.Sys().(*syscall.Stat_t); ok && info.Mode().IsRegular() && st.Uid != 0 &&
+		int(st.Uid) != os.Geteuid() {
+		return secret.Bytes{}, fmt.Errorf("%s belongs to user %d: %w", path, st.Uid, ErrPermissions)
 	}
 	b := make([]byte, 0, max(512, min(info.Size(), maxSecretFile)+1))
 	for {

@@ -27,7 +27,8 @@ func ParseRecipient(text string) (age.Recipient, error) {
 	if len(text) > maxRecipient || strings.ContainsAny(text, "\n\r") {
 		return nil, ErrRecipient
 	}
-	list, err := age.ParseRecipients(strings.NewReader(text))
+	// X25519 recipients are not post-quantum, but the age of current Linux distributions has no others.
+	list, err := age.ParseRecipients(strings.NewReader(text)) //nolint:staticcheck
 	if err != nil || len(list) != 1 {
 		return nil, ErrRecipient
 	}

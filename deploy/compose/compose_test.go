@@ -258,6 +258,17 @@ func (w *fixture) image(stage func(string, ...any)) {
 	stage("image")
 }
 
+// The client image has no other file than the client, and runs as a non-root user.
+func TestClientImage(t *testing.T) {
+	w := newFixture(t)
+	const image = "localhost/hizo-client:local"
+	w.run("podman", "build", "--tag", image, "--file", "Containerfile.client", "../../bin")
+	out := w.run("podman", "run", "--rm", "--read-only", "--network", "none", image, "version")
+	if !strings.Contains(out, "hizo ") {
+		t.Errorf("the client printed %q", out)
+	}
+}
+
 // The container must work with the settings of deploy/helm: a non-root user, no capabilities,
 // a read-only file system except for volumes, and mounts owned by root and the pod's group.
 func TestAsKubernetesStartsIt(t *testing.T) {
@@ -270,8 +281,10 @@ func TestAsKubernetesStartsIt(t *testing.T) {
 	for name, mode := range mounts {
 		w.run("install", "-d", "-m", fmt.Sprintf("%o", mode), "-g", "10001", filepath.Join(temp, name))
 	}
+	// Like the chart, keep the data below the volume, because the pod's group can write to its root.
+	template := w.run("sed", "s|^data_dir: .*|&/data|", "hizod.yaml.in") + "\n"
 	for name, text := range map[string]string{
-		"pin": "a PIN of the orchestrator\n", "files/s3-credentials": "other credentials\n",
+		"pin": "a PIN of the orchestrator\n", "files/s3-credentials": "other credentials\n", "template": template,
 	} {
 		path := filepath.Join(temp, name)
 		if err := os.WriteFile(path, []byte(text), 0o440); err != nil {
@@ -281,17 +294,13 @@ func TestAsKubernetesStartsIt(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	kubernetes, err := filepath.Abs("../kubernetes/base")
-	if err != nil {
-		t.Fatal(err)
-	}
 	id := w.run("podman", "run", "-d", "--user", "10001:10001", "--cap-drop", "ALL", "--security-opt",
 		"no-new-privileges",
 		"--read-only", "--read-only-tmpfs=false", "-v", temp+"/run:/run/hizo",
 		"-e", "HIZO_NODE=hizo-0", "-e", "HIZO_FIRST=hizo-0", "-e", "HIZO_SOFTHSM=yes", "-e",
 		"HIZO_DOMAIN=hizo-peers.hizo.svc",
 		"-v", temp+"/pin:/run/secrets/pin:ro", "-v", temp+"/files:/run/secrets/node:ro", "-v",
-		kubernetes+":/etc/hizo:ro",
+		temp+"/template:/etc/hizo/hizod.yaml.in:ro",
 		"-v", temp+"/data:/var/lib/hizo", "-v", temp+"/token:/var/lib/hizo-token", "localhost/hizo:local")
 	health := []string{"exec", id, "hizod", "health", "--config", "/run/hizo/hizod.yaml"}
 	for i, start := range []string{"first", "second"} {

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Builds the Debian packages hizo (client) and hizod (server) from bin/ into build/deb (make deb).
 #
-# It needs only dpkg-deb. The packages are compressed with gzip, which every release of Debian can read. They are reproducible: the same commit
+# It needs dpkg-deb and Go. The packages are compressed with gzip, which every release of Debian can read. They are reproducible: the same commit
 # and binaries give the same bytes.
 set -euo pipefail
 umask 022
@@ -18,12 +18,12 @@ for program in hizo hizod; do
   [ -x "$bin/$program" ] || { echo "deb: $bin/$program is missing; run: make build" >&2; exit 1; }
 done
 
-# The tag v1.2.3 gives the version 1.2.3. Other commits get a version from their time, which is lower than that of the first release. Uncommitted
-# changes give a higher version than their commit.
+# The tag v1.2.3 gives the version 1.2.3, and v1.2.3-rc.1 gives 1.2.3~rc.1, which is lower. Other commits get a version from their time, which is
+# lower than that of the first release. Uncommitted changes give a higher version than their commit.
 SOURCE_DATE_EPOCH=$(git log -1 --format=%ct)
 export SOURCE_DATE_EPOCH
 if tag=$(git describe --tags --exact-match --match 'v[0-9]*' 2>/dev/null); then
-  version=${tag#v}
+  version=$(sed 's/^v//; s/-/~/g' <<<"$tag")
 else
   version=0~$(date -u -d "@$SOURCE_DATE_EPOCH" +%Y%m%d.%H%M%S)+g$(git rev-parse --short=12 HEAD)
 fi
@@ -70,6 +70,7 @@ Copyright: 2026 The Hizo developers
 License: Apache-2.0
  On Debian systems the text of this license is in /usr/share/common-licenses/Apache-2.0.
 COPYRIGHT
+  deploy/release/licenses.sh "$1" | gzip -9nc >"$stage/$1/usr/share/doc/$1/THIRD-PARTY-LICENSES.gz"
   gzip -9nc CHANGELOG.md >"$stage/$1/usr/share/doc/$1/CHANGELOG.md.gz"
   gzip -9nc >"$stage/$1/usr/share/doc/$1/changelog.gz" <<CHANGES
 $1 ($version) unstable; urgency=medium

@@ -180,7 +180,7 @@ func startHizo(t *testing.T) (audience string) {
 		run(t, "hizo", "vault", "create", vault)
 		run(t, "hizo", "secret", "import", vault+"/app", write(t, dir+"/.env", "DB_PASSWORD="+password+vault))
 		run(t, "hizo", "workload", "create", vault+"/train")
-		run(t, "hizo", "pipeline", "identity", "add", vault+"/app", "train")
+		run(t, "hizo", "pipeline", "allow", vault+"/app", "workload/"+vault+"/train")
 		run(t, "hizo", "auth", "binding", "put", vault+"/pod", "--issuer=k8s", "--workload=train",
 			"--match=kubernetes.io.namespace=ml", "--match=kubernetes.io.serviceaccount.name=train")
 	}

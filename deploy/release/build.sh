@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Builds the files of a release into build/dist. Run it by `make dist`, which sets GO, GOFLAGS and CYCLONEDX.
+# Builds the files of a release into build/dist. Run it by `make dist`, which sets GO, GOFLAGS, CYCLONEDX and HATCHLING.
 #
-# The bytes depend on the commit, its tag and the tools that BUILD.txt names. They don't depend on the clone, the user or the time.
+# The bytes depend on the commit and the tools that BUILD.txt names. They don't depend on the clone, the user or the time.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 umask 022
@@ -10,11 +10,12 @@ unset GOOS GOARCH GOEXPERIMENT CC CGO_CFLAGS CGO_CPPFLAGS CGO_LDFLAGS GZIP TAR_O
 clients=${CLIENTS-linux/amd64 linux/arm64 darwin/amd64 darwin/arm64 windows/amd64 windows/arm64}
 servers=${SERVERS-linux/amd64 linux/arm64}
 host=linux/$("$GO" env GOHOSTARCH)
-tools/install-deps.sh --require zip
+tools/install-deps.sh --require zip python3 python3-venv
 
 commit=$(git rev-parse HEAD)
 seconds=$(git log -1 --format=%ct)
-release=$(git describe --tags --exact-match --match 'v[0-9]*' 2>/dev/null) || release=v0.0.0-$(date -d "@$seconds" +%Y%m%d%H%M%S)-${commit:0:12}
+version=$(git show HEAD:VERSION)
+release=v$version
 [ -z "$(git status --porcelain)" ] || echo "dist: changes that are not committed are left out" >&2
 
 dist=$PWD/build/dist
@@ -47,18 +48,22 @@ build() (
     export CC CGO_ENABLED=1
   fi
   "$GO" build -buildvcs=false -ldflags "-s -w -X $about.release=$release -X $about.commit=$commit" -o "$dir/" "./cmd/$1"
-  {
-    echo "go $("$GO" env GOROOT)"
-    "$GO" list -deps -f '{{with .Module}}{{if not .Main}}{{.Path}} {{.Dir}}{{end}}{{end}}' "./cmd/$1" | sort -u
-  } | while read -r module folder; do
-    printf '\n===== %s\n\n' "$module"
-    find "$folder/" -maxdepth 1 -type f \( -iname 'licen[cs]e*' -o -iname 'copying*' -o -iname 'notice*' \) -print0 | sort -z | xargs -0r cat
-  done >"$dir/THIRD-PARTY-LICENSES"
+  deploy/release/licenses.sh "$1" >"$dir/THIRD-PARTY-LICENSES"
 )
+
+# pack FILE: packs all files below the current folder into a .zip or gzipped tar file of the release.
+pack() {
+  chmod -R u=rwX,go=rX .
+  find . -exec touch -d "@$seconds" {} +
+  find . -type f -printf '%P\n' | sort | case $1 in
+    *.zip) zip -q -X -@ "$out/$1" ;;
+    *) tar --format=ustar --owner=0 --group=0 --numeric-owner -cf - -T - | gzip -n >"$out/$1" ;;
+  esac
+}
 
 # archive PROGRAM PLATFORM: writes the archive and its SBOM. The program for this machine prints the man page and the completions.
 archive() (
-  dir=$work/$1/$2 native=$work/$1/$host/$1 name=$1_${release#v}_${2/\//_}
+  dir=$work/$1/$2 native=$work/$1/$host/$1 name=$1_${version}_${2/\//_}
   echo "dist: $name" >&2
   build "$1" "$host"
   build "$1" "$2"
@@ -71,16 +76,39 @@ archive() (
     mkdir completions
     for shell in bash zsh fish powershell; do "$native" completion $shell >"completions/hizo.${shell/powershell/ps1}"; done
   fi
-  chmod -R u=rwX,go=rX .
-  find . -exec touch -d "@$seconds" {} +
-  find . -type f -printf '%P\n' | sort | case $2 in
-    windows/*) zip -q -X -@ "$out/$name.zip" ;;
-    *) tar --format=ustar --owner=0 --group=0 --numeric-owner -cf - -T - | gzip -n >"$out/$name.tar.gz" ;;
+  case $2 in
+    windows/*) pack "$name.zip" ;;
+    *) pack "$name.tar.gz" ;;
   esac
 )
 
+# images PLATFORM: writes the build context of the node image and the client image.
+images() (
+  build hizo "$1"
+  mkdir -p "$work/images/$1"
+  cp LICENSE deploy/compose/{Containerfile,Containerfile.client,entrypoint} "$work/images/$1"
+  cd "$work/images/$1"
+  for program in hizo hizod; do
+    cp "$work/$program/$1/$program" .
+    cp "$work/$program/$1/THIRD-PARTY-LICENSES" "THIRD-PARTY-LICENSES.$program"
+  done
+  pack "hizo-images_${version}_${1/\//_}.tar.gz"
+)
+
 for platform in $clients; do archive hizo "$platform"; done
-for platform in $servers; do archive hizod "$platform"; done
+for platform in $servers; do
+  archive hizod "$platform"
+  images "$platform"
+done
+
+# A chart package is a gzipped tar file of the chart's folder. `helm package` would add the current time.
+mkdir "$work/chart"
+cp -RL deploy/helm/hizo "$work/chart"
+(cd "$work/chart" && pack "hizo-$version.tgz")
+
+python3 -m venv "$work/venv"
+"$work/venv/bin/pip" install --quiet --disable-pip-version-check "$HATCHLING"
+(cd api/python && SOURCE_DATE_EPOCH=$seconds "$work/venv/bin/hatchling" build --target wheel --directory "$out" >/dev/null)
 
 install -m 755 deploy/release/install.sh "$out"
 {
@@ -88,6 +116,8 @@ install -m 755 deploy/release/install.sh "$out"
   "$GO" version
   tar --version | sed -n 1p
   gzip --version | sed -n 1p
+  python3 --version
+  echo "$HATCHLING"
   zip -v | sed -n 's/^This is //p'
   for platform in $servers; do
     "$(compiler "$platform")" --version | sed -n 1p

@@ -161,3 +161,17 @@ func TestInstallRejectsRedirectToHTTP(t *testing.T) {
 		}
 	}
 }
+
+// The wheel and the chart cannot read VERSION, so they repeat it.
+func TestOneVersion(t *testing.T) {
+	version := strings.TrimSpace(read(t, "../../VERSION"))
+	for _, want := range []struct{ file, line string }{
+		{"api/python/pyproject.toml", `version = "` + version + `"`},
+		{"deploy/helm/hizo/Chart.yaml", "version: " + version},
+		{"deploy/helm/hizo/Chart.yaml", "appVersion: " + version},
+	} {
+		if !strings.Contains(read(t, "../../"+want.file), "\n"+want.line+"\n") {
+			t.Errorf("%s lacks the line %q", want.file, want.line)
+		}
+	}
+}

@@ -8,6 +8,7 @@ package snapshot
 
 import (
 	"bytes"
+	"cmp"
 	"crypto/sha256"
 	"errors"
 	"fmt"
@@ -170,13 +171,7 @@ func DecodeMeta(data []byte) (*Meta, error) {
 
 func (s *Store) sort() {
 	slices.SortFunc(s.stored, func(a, b *Meta) int {
-		switch {
-		case a.Index != b.Index:
-			return int(int64(b.Index - a.Index))
-		case a.Term != b.Term:
-			return int(int64(b.Term - a.Term))
-		}
-		return b.Number - a.Number
+		return cmp.Or(cmp.Compare(b.Index, a.Index), cmp.Compare(b.Term, a.Term), cmp.Compare(b.Number, a.Number))
 	})
 }
 

@@ -172,7 +172,7 @@ func TestStopAWorkload(t *testing.T) {
 	c.Hizo(t, "pipeline", "env", "set", "crawl/nightly", "A=hizo://crawl/db#password", "B=hizo://crawl/queue#password",
 		"C=hizo://crawl/hub#password")
 	c.HizoIn(t, c.Hizo(t, "workload", "secret-id", "crawl/crawler"), "--token-file", token, "login",
-		"--workload", "crawl/crawler", "--secret-id-stdin")
+		"--workload", "crawl/crawler", "--secret-id-file=-")
 	c.Hizo(t, "--token-file", token, "run", "--", "true")
 
 	p := c.As(t, "SecurityEngineer")

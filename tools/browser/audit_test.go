@@ -100,6 +100,7 @@ func TestAuditLogShowsAndProves(t *testing.T) {
 	p.Click("Time")
 	p.Until(actions + ` == "put,reveal"`)
 	p.Click("Custom")
+	p.Until(locate("input", "until")) // the dialog has loaded
 	p.Eval(locate("input", "until")+`.value = "2001-01-01T00:00"`, nil)
 	p.Eval(locate("input", "since")+`.value = ""`, nil)
 	p.Axe()

@@ -51,7 +51,7 @@ pipeline env set nlp/` + long + ` ANNOTATION_VENDOR_API_KEY_FOR_MULTILINGUAL_EVA
 func logInWorkload(t *testing.T, c *Cluster, workload string) string {
 	token := t.TempDir() + "/token"
 	c.HizoIn(t, c.Hizo(t, "workload", "secret-id", workload), "--token-file", token, "login", "--workload", workload,
-		"--secret-id-stdin")
+		"--secret-id-file=-")
 	return token
 }
 

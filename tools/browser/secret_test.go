@@ -3,6 +3,7 @@ package browser
 import (
 	"errors"
 	"fmt"
+	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -169,6 +170,24 @@ func TestFieldsAreRevealedAndChanged(t *testing.T) {
 	p.Click("Delete secret")
 	p.Until(`location.pathname == "/secrets"`)
 	j.gets("PGPASSWORD", "not found")
+}
+
+func TestDroppedValueIsNotAltered(t *testing.T) {
+	j, file := newProject(t, "secret-drop"), filepath.Join(t.TempDir(), "key")
+	p := j.As(t, "SecurityEngineer")
+	for _, text := range []string{"a\r\nb", "a\rb", "\ufeffa", "é\nb"} {
+		openSecret(p, j.secret, "Fields")
+		p.Click("Edit password")
+		must(t, os.WriteFile(file, []byte(text), 0o600))
+		drop(p, "[name=value]", file)
+		p.Until(`document.querySelector(".field-error") || document.querySelector("[name=value]").value`)
+		if got := p.read(`document.querySelector("[name=value]").value`); got != "" && got != text {
+			t.Errorf("the file %q has become %q", text, got)
+		}
+	}
+	p.Click("Save with passkey")
+	p.Wait("Stored as version 3")
+	wantField(t, j.Cluster, j.secret, "password", "é\nb")
 }
 
 func TestRotationIsSeenLive(t *testing.T) {

@@ -8,7 +8,7 @@ cd "$(dirname "$0")"
 root=$(cd ../.. && pwd)
 out=$root/build/clients
 mkdir -p "$out/bin"
-export PATH=$root/bin:$out/bin:$out/vault/bin:$PATH PYTHONPATH=$out/python NODE_PATH=$out/node_modules
+export PATH=$root/bin:$out/bin:$PATH PYTHONPATH=$out/python NODE_PATH=$out/node_modules
 export CLASSPATH="$out/java:$out/java/*" ZENML_PACKAGES=$out/zenml
 
 ../install-deps.sh --require python3 python3-pip openssl
@@ -42,7 +42,7 @@ for client in "$@"; do
       javac -d "$out/java" java/*.java ;;
     consul_template) GOBIN=$out/bin "${GO:-go}" install github.com/hashicorp/consul-template@v0.41.1 ;;
     vault | migration)
-      [[ $(vault version 2>/dev/null) == "Vault v2.0.1"* ]] || micromamba create --quiet -y -p "$out/vault" -c conda-forge vault=2.0.1 ;;
+      [[ $(vault version 2>/dev/null) == "Vault v2.0.1"* ]] || PATH=$(../conda.sh vault=2.0.1):$PATH ;;
     *) echo "no test for $client: see tools/clients/README.md" >&2 && exit 2 ;;
   esac
   tests+=("test_$client")

@@ -158,14 +158,21 @@ var foreignPhrases = regexp.MustCompile(`(?i)connection refused|\]\([^)]*\)`)
 // userTexts returns all user-facing text, keyed by file. This covers the documentation pages and
 // the web UI. It also covers the multi-word string literals in hizo, hizod and the Python package.
 func userTexts(t *testing.T) map[string]string {
-	texts := read(t, `\.md$|^api/web/templates/`)
+	// Each kind of file has its own call of read, which fails if the files have moved.
+	texts := read(t, `\.md$`)
 	delete(texts, "deploy/demo/data/LICENSE.md")
+	markup, phrase := regexp.MustCompile(`(?s)\{\{.*?\}\}|<[^>]*>`), regexp.MustCompile(`"[^"\n]* [^"\n]*"`)
 	for name, text := range texts {
-		texts[name] = regexp.MustCompile(`(?s)\{\{.*?\}\}|<[^>]*>`).ReplaceAllString(
-			codeSpan.ReplaceAllString(prose(text), ""), " ")
+		texts[name] = markup.ReplaceAllString(codeSpan.ReplaceAllString(prose(text), ""), " ")
 	}
-	for name, source := range read(t, `^api/python/src/.*\.py$`) {
-		texts[name] = strings.Join(regexp.MustCompile(`"[^"\n]* [^"\n]*"`).FindAllString(source, -1), "\n")
+	for name, source := range read(t, `^(api|cluster)/.*\.html$`) {
+		// The quoted phrases are labels in attributes, and the arguments of templates.
+		texts[name] = markup.ReplaceAllString(source, " ") + strings.Join(phrase.FindAllString(source, -1), "\n")
+	}
+	for _, pattern := range []string{`^api/python/src/.*\.py$`, `^api/web/.*\.js$`} {
+		for name, source := range read(t, pattern) {
+			texts[name] = strings.Join(phrase.FindAllString(source, -1), "\n")
+		}
 	}
 	testCode := regexp.MustCompile(`_test\.go$|\.pb\.go$|test/[^/]*$`)
 	for name, source := range read(t, `^(api|cluster|cmd|crypto|fsm|transport)/.*\.go$`) {

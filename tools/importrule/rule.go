@@ -156,7 +156,7 @@ var ownDialers = []string{
 	// between nodes
 	"transport/clients.go", "cluster/internal/membership/join.go", "cluster/internal/replica/peers.go",
 	// Unix sockets and loopback
-	"cmd/hizo/internal/agent/socket.go", "cmd/hizo/internal/sockpeer/peer.go", "cmd/hizod/notify.go",
+	"cmd/hizo/internal/agent/listener.go", "cmd/hizo/internal/sockpeer/peer.go", "cmd/hizod/notify.go",
 	"cmd/hizod/internal/dev/cluster.go", "cmd/hizod/internal/dev/web.go", "crypto/seal/swtpm/swtpm.go",
 	"crypto/seal/tpm/conn.go", "cmd/hizo/internal/runsocket/socket.go",
 	// passes outbound.Dial to gRPC

@@ -13,7 +13,9 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"net/http/httptrace"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/hizo/hizo/transport/limit"
@@ -131,9 +133,15 @@ func (t *Transport) RoundTrip(r *http.Request) (*http.Response, error) {
 		slot.Release()
 		cancel(nil)
 	}
-	response, err := t.base.RoundTrip(r.WithContext(ctx))
+	var responded atomic.Bool
+	trace := &httptrace.ClientTrace{GotFirstResponseByte: func() { responded.Store(true) }}
+	response, err := t.base.RoundTrip(r.WithContext(httptrace.WithClientTrace(ctx, trace)))
 	if err != nil {
 		release()
+		// net/http quotes a malformed response, which could echo a credential of the request.
+		if responded.Load() && strings.Contains(err.Error(), `"`) {
+			err = errors.New("the response is not valid HTTP")
+		}
 		return nil, err
 	}
 	b := &body{Reader: response.Body, closer: response.Body, release: release}
@@ -220,3 +228,20 @@ type limitedConn struct {
 }
 
 func (c *limitedConn) Read(p []byte) (int, error) { return c.in.Read(p) }
+
+// WithWriteTimeout returns a connection on which each write fails if it takes longer than `timeout`.
+func WithWriteTimeout(conn net.Conn, timeout time.Duration) net.Conn {
+	return timeoutConn{conn, timeout}
+}
+
+type timeoutConn struct {
+	net.Conn
+	timeout time.Duration
+}
+
+func (c timeoutConn) Write(p []byte) (int, error) {
+	if err := c.SetWriteDeadline(time.Now().Add(c.timeout)); err != nil {
+		return 0, err
+	}
+	return c.Conn.Write(p)
+}

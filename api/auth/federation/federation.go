@@ -77,19 +77,18 @@ type Binding struct {
 	Compiled *policy.Condition // compiled form of Condition; nil if there is no condition
 }
 
-// matches reports whether the claims satisfy the binding.
-func (b *Binding) matches(claims map[string]string) bool {
-	for _, m := range b.Match {
-		if value, ok := claims[m.Name]; !ok || value != m.Value {
-			return false
-		}
+// CompileBinding parses the condition of a binding. After an error, the result has no condition.
+func CompileBinding(record fsm.ClaimBinding) (b *Binding, err error) {
+	b = &Binding{ClaimBinding: record}
+	if record.Condition != "" {
+		b.Compiled, err = policy.ParseCondition(record.Condition)
 	}
-	return b.Compiled == nil || b.Compiled.Holds(claims)
+	return b, err
 }
 
-// retainedClaims returns the claims to store with a login: "iss", "sub", and every claim that the
-// binding refers to.
-func (b *Binding) retainedClaims(claims map[string]string) []fsm.Claim {
+// ClaimNames returns the sorted names of the claims to store with a login: "iss", "sub", and every
+// claim that the binding refers to.
+func (b *Binding) ClaimNames() []string {
 	names := slices.Concat([]string{"iss", "sub"}, b.Carry)
 	for _, m := range b.Match {
 		names = append(names, m.Name)
@@ -98,13 +97,27 @@ func (b *Binding) retainedClaims(claims map[string]string) []fsm.Claim {
 		names = append(names, b.Compiled.Claims()...)
 	}
 	slices.Sort(names)
-	var out []fsm.Claim
-	for _, n := range slices.Compact(names) {
-		if value, ok := claims[n]; ok {
-			out = append(out, fsm.Claim{Name: n, Value: value})
+	return slices.Compact(names)
+}
+
+// CanRecheck reports whether the logins through an earlier version of the binding can be checked
+// against b. They cannot if b allows less time, or refers to a claim that they did not store: that
+// claim would count as absent.
+func (b *Binding) CanRecheck(earlier fsm.ClaimBinding) bool {
+	old, err := CompileBinding(earlier)
+	stored := old.ClaimNames()
+	return err == nil && b.MaxTTL >= old.MaxTTL &&
+		!slices.ContainsFunc(b.ClaimNames(), func(n string) bool { return !slices.Contains(stored, n) })
+}
+
+// matches reports whether the claims satisfy the binding.
+func (b *Binding) matches(claims map[string]string) bool {
+	for _, m := range b.Match {
+		if value, ok := claims[m.Name]; !ok || value != m.Value {
+			return false
 		}
 	}
-	return out
+	return b.Compiled == nil || b.Compiled.Holds(claims)
 }
 
 // maxClaimBytes limits the total size of the claim names and values that are stored with one login.
@@ -214,13 +227,10 @@ func (f *Federation) loadBindings(s State) (map[string]*Binding, error) {
 		} else if err != nil {
 			return nil, err
 		}
-		c := &Binding{ClaimBinding: b}
-		if b.Condition != "" {
-			var err error
-			if c.Compiled, err = policy.ParseCondition(b.Condition); err != nil {
-				f.log.Error("the condition of a stored binding is not usable: put it again", "binding", b.Name)
-				continue
-			}
+		c, err := CompileBinding(b)
+		if err != nil {
+			f.log.Error("the condition of a stored binding is not usable: put it again", "binding", b.Name)
+			continue
 		}
 		all[b.Name] = c
 	}
@@ -322,10 +332,12 @@ func (t *Trust) Prove(ctx context.Context, e *Evidence, asked string, now int64)
 	if out.Binding == nil {
 		return out, &issuer.Rejection{Why: issuer.NoBinding}
 	}
-	out.Claims = out.Binding.retainedClaims(out.Assertion.Claims)
 	size := 0
-	for _, c := range out.Claims {
-		size += len(c.Name) + len(c.Value)
+	for _, n := range out.Binding.ClaimNames() {
+		if value, ok := out.Assertion.Claims[n]; ok {
+			out.Claims = append(out.Claims, fsm.Claim{Name: n, Value: value})
+			size += len(n) + len(value)
+		}
 	}
 	if len(out.Claims) > fsm.MaxTokenClaims || size > maxClaimBytes {
 		return out, &issuer.Rejection{Why: issuer.Oversize}

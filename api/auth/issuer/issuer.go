@@ -84,7 +84,6 @@ func configError(field, format string, args ...any) error {
 // Issuer verifies the assertions of one identity provider. It is safe for concurrent use.
 type Issuer struct {
 	conf       Config
-	algorithms []jose.SignatureAlgorithm
 	keys       keySource
 	domain     spiffeid.TrustDomain // set only for a SPIFFE issuer
 	bundle     *spiffebundle.Bundle // set only for a SPIFFE issuer
@@ -108,9 +107,6 @@ func New(c Config, fetcher *Fetcher) (*Issuer, error) {
 		return nil, err
 	}
 	i := &Issuer{conf: c}
-	for _, a := range c.Algorithms {
-		i.algorithms = append(i.algorithms, jose.SignatureAlgorithm(a))
-	}
 	if c.Kind == SPIFFE {
 		return i, i.trustBundle()
 	}

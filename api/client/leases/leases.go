@@ -27,8 +27,7 @@ type Set struct {
 	service hizov1.LeaseServiceClient
 	held    map[name.LeaseRole]*held
 
-	mu  sync.Mutex
-	now func() time.Time
+	mu sync.Mutex // guards the field `lease` of each entry
 }
 
 type held struct {
@@ -46,7 +45,7 @@ type held struct {
 func Issue(
 	ctx context.Context, service hizov1.LeaseServiceClient, execution string, refs []name.LeaseReference,
 ) (*Set, error) {
-	s := &Set{service: service, held: make(map[name.LeaseRole]*held), now: time.Now}
+	s := &Set{service: service, held: make(map[name.LeaseRole]*held)}
 	for _, ref := range refs {
 		if _, ok := s.held[ref.LeaseRole]; ok {
 			continue
@@ -150,14 +149,15 @@ func (s *Set) keep(ctx context.Context, h *held) error {
 		s.mu.Lock()
 		expires, longest := time.Unix(h.lease.GetExpiresUnix(), 0), time.Unix(h.lease.GetMaxExpiresUnix(), 0)
 		s.mu.Unlock()
-		left := expires.Sub(s.now())
+		left := time.Until(expires)
 		if !expires.Before(longest) {
 			if !wait(ctx, left) {
 				return ctx.Err()
 			}
 			return ErrMaxLifetime
 		}
-		if !wait(ctx, left*2/3) {
+		// If this machine's clock is ahead of the cluster's, even a renewed lease can seem expired.
+		if !wait(ctx, max(left*2/3, minBackoff/2)) {
 			return ctx.Err()
 		}
 		if err := s.renew(ctx, h, expires); err != nil {
@@ -176,10 +176,10 @@ func (s *Set) renew(ctx context.Context, h *held, expires time.Time) error {
 			s.mu.Unlock()
 			return nil
 		}
-		if isPermanent(err) || !s.now().Before(expires) {
+		if isPermanent(err) || !time.Now().Before(expires) {
 			return err
 		}
-		if !wait(ctx, min(pause, max(0, expires.Sub(s.now())))) {
+		if !wait(ctx, min(pause, time.Until(expires))) {
 			return ctx.Err()
 		}
 	}
@@ -187,22 +187,13 @@ func (s *Set) renew(ctx context.Context, h *held, expires time.Time) error {
 
 // isPermanent reports whether a retry of the renewal would fail with the same error.
 func isPermanent(err error) bool {
-	e, ok := errors.AsType[*client.Error](err)
-	if !ok {
-		return false
-	}
-	switch e.Reason {
-	case hizov1.ReasonPermissionDenied, hizov1.ReasonNotFound, hizov1.ReasonExpired:
-		return true
-	}
-	return false
+	return client.IsReason(err, hizov1.ReasonPermissionDenied) || client.IsReason(err, hizov1.ReasonNotFound) ||
+		client.IsReason(err, hizov1.ReasonExpired)
 }
 
 func wait(ctx context.Context, d time.Duration) bool {
-	timer := time.NewTimer(max(0, d))
-	defer timer.Stop()
 	select {
-	case <-timer.C:
+	case <-time.After(d):
 		return true
 	case <-ctx.Done():
 		return false
@@ -224,10 +215,7 @@ func (s *Set) Close(ctx context.Context) error {
 	var errs []error
 	for role, h := range s.held {
 		_, err := s.service.Revoke(ctx, &hizov1.RevokeLeasesRequest{Id: h.lease.GetId()})
-		if e, ok := errors.AsType[*client.Error](err); ok && e.Reason == hizov1.ReasonNotFound {
-			continue // the lease has already expired or been revoked
-		}
-		if err != nil {
+		if err != nil && !client.IsReason(err, hizov1.ReasonNotFound) {
 			errs = append(errs, fmt.Errorf("revoke the lease of %s: %w", role, err))
 		}
 	}

@@ -26,6 +26,7 @@ type service struct {
 	start           time.Time
 	reject          string        // role for which Issue fails
 	down            time.Duration // renewals fail until this long after the start
+	behind          time.Duration // how far the cluster's clock is behind this machine's
 	end             time.Duration // the permission is revoked this long after the start
 }
 
@@ -64,9 +65,11 @@ func (s *service) Renew(_ context.Context, req *hizov1.RenewLeaseRequest, _ ...g
 	case s.end != 0 && at >= s.end:
 		return nil, &client.Error{Reason: hizov1.ReasonPermissionDenied, Message: "no longer"}
 	}
-	s.renewals = append(s.renewals, at)
+	if s.renewals = append(s.renewals, at); len(s.renewals) > 1000 {
+		return nil, &client.Error{Reason: hizov1.ReasonNotFound, Message: "too many renewals"}
+	}
 	longest := s.start.Add(3 * time.Hour)
-	expires := time.Now().Add(time.Hour)
+	expires := time.Now().Add(time.Hour - s.behind)
 	if expires.After(longest) {
 		expires = longest
 	}
@@ -186,5 +189,19 @@ func TestKeepEndsWithTheRun(t *testing.T) {
 		if time.Since(s.start) != time.Minute {
 			t.Errorf("kept for %s", time.Since(s.start))
 		}
+	})
+}
+
+// If this machine's clock is far ahead, each renewed lease seems to have expired already.
+func TestWrongClockCausesNoBusyLoop(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := &service{start: time.Now(), behind: 2 * time.Hour}
+		set, err := Issue(t.Context(), s, "run", refs(t, "hizo-lease://ml/db#password"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		ctx, cancel := context.WithTimeout(t.Context(), 41*time.Minute)
+		defer cancel()
+		set.Keep(ctx, func(_ name.LeaseRole, why error) { t.Error(why) })
 	})
 }

@@ -36,6 +36,8 @@ var ReleaseKinds = map[string]string{
 	string(policy.Lease): HowLease,
 	lease.ActionAdmin:    HowAdmin, string(policy.RotationUse): HowRotation, fsm.ActionBackup: HowBackup,
 	string(policy.Connect): HowConnect, string(policy.UpstreamCheck): HowCheck,
+	// A backup lacks its own record, so after a restore only this record shows that backup.
+	fsm.ActionRestore: HowBackup,
 }
 
 // An audit record with one of these detail texts disclosed no secret value, even if its action is

@@ -92,7 +92,7 @@ func skipReason(pipeline string, ref name.Reference) string {
 		return fmt.Sprintf("the field %s of %s is left out, because no variable can have this name: a SecurityEngineer gives it one with `hizo pipeline env set %s 'NAME=%s'`", ref.Field, ref.Resource, pipeline, ref)
 	}
 	if name.ReservedVariable(strings.ToUpper(ref.Field)) { // variable names are case-insensitive on Windows
-		return fmt.Sprintf("the field %s of %s is left out, because this variable decides what runs: a SecurityEngineer allows it with `hizo pipeline env set %s --allow-reserved '%[1]s=%[4]s'`", ref.Field, ref.Resource, pipeline, ref)
+		return fmt.Sprintf("the field %s of %s is left out, because this variable decides what runs: a SecurityEngineer allows it with `hizo pipeline env set %s --allow-reserved '%[1]s=%[4]s'`, or removes it with `hizo secret unset %[2]s %[1]s`", ref.Field, ref.Resource, pipeline, ref)
 	}
 	return ""
 }

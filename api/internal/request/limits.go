@@ -5,7 +5,6 @@ import (
 	"time"
 
 	"github.com/hizo/hizo/api/hizov1"
-	"github.com/hizo/hizo/api/policy"
 	"github.com/hizo/hizo/api/ratelimit"
 	"github.com/hizo/hizo/fsm"
 )
@@ -14,14 +13,11 @@ import (
 // select the defaults.
 type Limits struct {
 	Message  int // maximum size of a gRPC message in bytes, in both directions
-	Small    int // maximum request size in bytes for methods that take no secret values
 	Value    int // maximum size of a secret version in bytes, including field names
 	Fields   int // maximum number of fields per secret version
-	Text     int // maximum size in bytes of a reason or other free text
 	ListPage int // maximum number of items per page
 	Refs     int // maximum number of references per Inject call
 	Versions int // maximum number of versions per Delete, Undelete or Destroy call
-	Policy   int // maximum size of a policy in bytes
 
 	Rotations int // maximum total size of all stored rotations in bytes; the leader keeps them in memory
 
@@ -80,50 +76,13 @@ type Limits struct {
 	Incoming int
 
 	Rates ratelimit.Config // request rate limits
-
-	Hashing int // maximum number of concurrent password hash computations (argon2id)
 }
 
-// defaultLimits are documented in docs/reference/limits.md.
-var defaultLimits = Limits{
-	Message:  1 << 20,
-	Small:    64 << 10,
-	Value:    512 << 10,
-	Fields:   512,
-	Text:     1 << 10,
-	ListPage: 1000,
-	Refs:     64,
-	Versions: 100,
-	Policy:   policy.MaxText,
-
-	Rotations: fsm.MaxRotationBytes,
-
-	Streams:   128,
-	Handshake: 5 * time.Second,
-	Tails:     64,
-	Probes:    16,
-	Waits:     4096,
-	Wait:      time.Second,
-
-	ServerWaits: 8192, OpenStreams: 8192, WebRequests: 2048, TokenCheck: 5 * time.Second,
-
-	Watchers: 4096, WatchersEach: 2048,
-	SlowWatch: 30 * time.Second, LeaderlessWatch: 5 * time.Second, Heartbeat: 15 * time.Second,
-
-	Connections:          4096,
-	Queued:               24_576,
-	UnauthenticatedCalls: 1024,
-	Ceremonies:           128,
-	Health:               128,
-
-	RequestReadTimeout:               10 * time.Second,
-	UnauthenticatedCallTimeout:       2 * time.Minute,
-	UnauthenticatedConnectionTimeout: 15 * time.Minute,
-	Credit:                           time.Second,
-	Incoming:                         128 << 20,
-
-	Hashing: 2,
-}
+// Limits that cannot be configured.
+const (
+	smallMessage = 64 << 10 // maximum request size in bytes for methods that take no secret values
+	maxText      = 1 << 10  // maximum size in bytes of a reason or other free text
+)
 
 // largeMethods are the methods whose messages carry values, encrypted variables, keys or hundreds
 // of paths. Their messages may be as large as Limits.Message.
@@ -145,48 +104,44 @@ func (l *Limits) MaxRequestSize(method string) int {
 	if largeMethods[method] {
 		return l.Message
 	}
-	return l.Small
+	return smallMessage
 }
 
-// WithDefaults returns the limits with each zero value replaced by its default.
+// WithDefaults returns the limits with each zero value replaced by its default. The defaults are
+// documented in docs/reference/limits.md.
 func (l Limits) WithDefaults() Limits {
-	d := defaultLimits
-	l.Message = cmp.Or(l.Message, d.Message)
-	l.Small = cmp.Or(l.Small, d.Small)
-	l.Value = cmp.Or(l.Value, d.Value)
-	l.Fields = cmp.Or(l.Fields, d.Fields)
-	l.Text = cmp.Or(l.Text, d.Text)
-	l.ListPage = cmp.Or(l.ListPage, d.ListPage)
-	l.Refs = cmp.Or(l.Refs, d.Refs)
-	l.Versions = cmp.Or(l.Versions, d.Versions)
-	l.Policy = cmp.Or(l.Policy, d.Policy)
-	l.Rotations = cmp.Or(l.Rotations, d.Rotations)
-	l.Streams = cmp.Or(l.Streams, d.Streams)
-	l.Handshake = cmp.Or(l.Handshake, d.Handshake)
-	l.Tails = cmp.Or(l.Tails, d.Tails)
-	l.ServerWaits = cmp.Or(l.ServerWaits, d.ServerWaits)
-	l.Probes = cmp.Or(l.Probes, d.Probes)
-	l.Waits = cmp.Or(l.Waits, d.Waits)
-	l.Wait = cmp.Or(l.Wait, d.Wait)
-	l.OpenStreams = cmp.Or(l.OpenStreams, d.OpenStreams)
-	l.WebRequests = cmp.Or(l.WebRequests, d.WebRequests)
-	l.TokenCheck = cmp.Or(l.TokenCheck, d.TokenCheck)
-	l.Watchers = cmp.Or(l.Watchers, d.Watchers)
-	l.WatchersEach = cmp.Or(l.WatchersEach, d.WatchersEach)
-	l.SlowWatch = cmp.Or(l.SlowWatch, d.SlowWatch)
-	l.LeaderlessWatch = cmp.Or(l.LeaderlessWatch, d.LeaderlessWatch)
-	l.Heartbeat = cmp.Or(l.Heartbeat, d.Heartbeat)
-	l.Queued = cmp.Or(l.Queued, d.Queued)
-	l.Connections = cmp.Or(l.Connections, d.Connections)
-	l.UnauthenticatedCalls = cmp.Or(l.UnauthenticatedCalls, d.UnauthenticatedCalls)
-	l.Ceremonies = cmp.Or(l.Ceremonies, d.Ceremonies)
-	l.Health = cmp.Or(l.Health, d.Health)
-	l.RequestReadTimeout = cmp.Or(l.RequestReadTimeout, d.RequestReadTimeout)
-	l.UnauthenticatedCallTimeout = cmp.Or(l.UnauthenticatedCallTimeout, d.UnauthenticatedCallTimeout)
-	l.UnauthenticatedConnectionTimeout = cmp.Or(l.UnauthenticatedConnectionTimeout, d.UnauthenticatedConnectionTimeout)
-	l.Credit = cmp.Or(l.Credit, d.Credit)
-	l.Incoming = cmp.Or(l.Incoming, d.Incoming)
-	l.Hashing = cmp.Or(l.Hashing, d.Hashing)
+	l.Message = cmp.Or(l.Message, 1<<20)
+	l.Value = cmp.Or(l.Value, 512<<10)
+	l.Fields = cmp.Or(l.Fields, 512)
+	l.ListPage = cmp.Or(l.ListPage, 1000)
+	l.Refs = cmp.Or(l.Refs, 64)
+	l.Versions = cmp.Or(l.Versions, 100)
+	l.Rotations = cmp.Or(l.Rotations, fsm.MaxRotationBytes)
+	l.Streams = cmp.Or(l.Streams, 128)
+	l.Handshake = cmp.Or(l.Handshake, 5*time.Second)
+	l.Tails = cmp.Or(l.Tails, 64)
+	l.ServerWaits = cmp.Or(l.ServerWaits, 8192)
+	l.Probes = cmp.Or(l.Probes, 16)
+	l.Waits = cmp.Or(l.Waits, 4096)
+	l.Wait = cmp.Or(l.Wait, time.Second)
+	l.OpenStreams = cmp.Or(l.OpenStreams, 8192)
+	l.WebRequests = cmp.Or(l.WebRequests, 2048)
+	l.TokenCheck = cmp.Or(l.TokenCheck, 5*time.Second)
+	l.Watchers = cmp.Or(l.Watchers, 4096)
+	l.WatchersEach = cmp.Or(l.WatchersEach, 2048)
+	l.SlowWatch = cmp.Or(l.SlowWatch, 30*time.Second)
+	l.LeaderlessWatch = cmp.Or(l.LeaderlessWatch, 5*time.Second)
+	l.Heartbeat = cmp.Or(l.Heartbeat, 15*time.Second)
+	l.Queued = cmp.Or(l.Queued, 24_576)
+	l.Connections = cmp.Or(l.Connections, 4096)
+	l.UnauthenticatedCalls = cmp.Or(l.UnauthenticatedCalls, 1024)
+	l.Ceremonies = cmp.Or(l.Ceremonies, 128)
+	l.Health = cmp.Or(l.Health, 128)
+	l.RequestReadTimeout = cmp.Or(l.RequestReadTimeout, 10*time.Second)
+	l.UnauthenticatedCallTimeout = cmp.Or(l.UnauthenticatedCallTimeout, 2*time.Minute)
+	l.UnauthenticatedConnectionTimeout = cmp.Or(l.UnauthenticatedConnectionTimeout, 15*time.Minute)
+	l.Credit = cmp.Or(l.Credit, time.Second)
+	l.Incoming = cmp.Or(l.Incoming, 128<<20)
 	l.Rates = l.Rates.WithDefaults()
 	return l
 }

@@ -1,6 +1,8 @@
 package request
 
 import (
+	"crypto/sha256"
+	"fmt"
 	"slices"
 	"strings"
 	"time"
@@ -25,8 +27,8 @@ func (l *Limits) PageSize(asked uint32) (int, error) {
 
 // CheckText checks the length of a free-text field.
 func (l *Limits) CheckText(field, text string) error {
-	if len(text) > l.Text {
-		return apierror.Invalid(field, "the %s has %d bytes, at most %d are allowed", field, len(text), l.Text)
+	if len(text) > maxText {
+		return apierror.Invalid(field, "the %s has %d bytes, at most %d are allowed", field, len(text), maxText)
 	}
 	return nil
 }
@@ -62,6 +64,16 @@ func Truncate(text string, most int) string {
 		return text
 	}
 	return strings.ToValidUTF8(text[:most], "") + "…"
+}
+
+// Summarize fits the text of a setting into an audit record. A text of more than 2 KiB is truncated,
+// and followed by the SHA-256 of the whole.
+func Summarize(text string) string {
+	const most = 2 << 10
+	if len(text) <= most {
+		return text
+	}
+	return fmt.Sprintf("%s sha256:%x", Truncate(text, most), sha256.Sum256([]byte(text)))
 }
 
 // MaxClaimBytes is the maximum length of a JWT claim in an audit record, in bytes.

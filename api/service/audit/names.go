@@ -121,7 +121,11 @@ func (q *auditRequest) checkPrincipal(principal string) error {
 		// The caller may have omitted a prefix such as "user/" or "workload/VAULT/", so also match
 		// against the names without their prefixes.
 		byName := map[string][]string{}
-		for _, p := range q.principals() {
+		known := q.principals()
+		if q.isPrincipal("user/" + principal) { // a team's list lacks the members who have no role
+			known = append(known, "user/"+principal)
+		}
+		for _, p := range known {
 			for rest, more := p, true; more; _, rest, more = strings.Cut(rest, "/") {
 				byName[rest] = append(byName[rest], p)
 			}

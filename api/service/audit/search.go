@@ -109,14 +109,15 @@ func (q *auditRequest) records(query fsm.AuditQuery) iter.Seq2[fsm.AuditRecord, 
 		q.req.GetBefore())
 }
 
-// fillResultPage builds one page of results. It converts each audit record with the `row` function,
-// which returns nil to skip the record. It stops when the page is full or after SearchBudget
+// fillResultPage builds one page of results. It converts each audit record with the `convert` function,
+// which returns the rows, if any. It stops when the page is full or after SearchBudget
 // records. The next page starts below the sequence number `next`, which is 0 on the last page.
 //
 // A record that covers several actions yields several rows, which are never split across pages. A
 // page with a single record may therefore exceed the limit.
 func fillResultPage[R proto.Message](
-	l *request.Limits, asked uint32, records iter.Seq2[fsm.AuditRecord, error], row func(fsm.AuditRecord) (R, error),
+	l *request.Limits, asked uint32, records iter.Seq2[fsm.AuditRecord, error],
+	convert func(fsm.AuditRecord) []R,
 ) (rows []R, next uint64, err error) {
 	limit, err := l.PageSize(asked)
 	if err != nil {
@@ -136,11 +137,7 @@ func fillResultPage[R proto.Message](
 			}
 			seq, earlier = rec.Seq, len(rows)
 		}
-		r, err := row(rec)
-		if err != nil {
-			return nil, 0, err
-		}
-		if r.ProtoReflect().IsValid() {
+		for _, r := range convert(rec) {
 			if !page.Add(proto.Size(r)) {
 				if earlier > 0 {
 					return rows[:earlier], rec.Seq + 1, nil
@@ -214,11 +211,11 @@ func (s *Service) Search(ctx context.Context, asked *hizov1.SearchRequest) (*hiz
 	}
 	out, size := &hizov1.SearchResponse{}, q.Store.AuditSize()
 	out.Records, out.NextBefore, err = fillResultPage(s.limits, asked.GetLimit(), q.records(query),
-		func(rec fsm.AuditRecord) (*hizov1.AuditRecord, error) {
+		func(rec fsm.AuditRecord) []*hizov1.AuditRecord {
 			if req.ReleasesAndDenials && !isReleaseOrDenial(rec) || !hasClaim(q.Result, rec, req.Claim) {
-				return nil, nil
+				return nil
 			}
-			return s.recordToProto(q.Result, rec), nil
+			return []*hizov1.AuditRecord{s.recordToProto(q.Result, rec)}
 		})
 	if err != nil {
 		return nil, err

@@ -15,8 +15,6 @@ import (
 	"github.com/hizo/hizo/api/gate"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/internal/auditquery"
-	"github.com/hizo/hizo/api/internal/grant"
-	"github.com/hizo/hizo/api/internal/request"
 	"github.com/hizo/hizo/api/name"
 	"github.com/hizo/hizo/api/policy"
 	"github.com/hizo/hizo/fsm"
@@ -25,7 +23,8 @@ import (
 // longestLogin is the maximum time for which a token can be used after the login that issued it.
 const longestLogin = 24 * time.Hour
 
-// What lists the secret values that a principal received. Each value appears at most once per page.
+// What lists the secret values that a principal received. Each value appears at most once per page,
+// but a whole secret can be two values (see versionJudge.judge).
 //
 // A vault's SecurityEngineer sees every value that the vault's workloads received. If the principal
 // is a user or a node, the SecurityEngineer sees only values that belong to their own vaults or
@@ -71,13 +70,18 @@ func (s *Service) What(ctx context.Context, asked *hizov1.WhatRequest) (*hizov1.
 				q.vaults.Has(name.VaultOf(gate.PipelineFromDetail(rec.Detail))))
 		}
 	}
+	a, err := q.recheck()
+	if err != nil {
+		return nil, err
+	}
+	versions := versionJudge{Attempt: a}
 	since, until := q.loginTimeRange(tokens)
 	seen, out := map[string]bool{}, &hizov1.WhatResponse{}
 	out.Values, out.NextBefore, err = fillResultPage(s.limits, asked.GetLimit(), auditquery.FindRecords(q.ctx, q.Store,
-		query, since, until, req.Before), func(rec fsm.AuditRecord) (*hizov1.ReceivedValue, error) {
+		query, since, until, req.Before), func(rec fsm.AuditRecord) []*hizov1.ReceivedValue {
 		r := auditquery.ParseRelease(rec)
 		if r == nil || r.How == auditquery.HowCompare {
-			return nil, nil
+			return nil
 		}
 		foreign := !q.vaults.Has(name.VaultOf(r.Resource))
 		if upstream := auditquery.UpstreamOf(r.Detail); foreign && upstream != "" {
@@ -86,14 +90,17 @@ func (s *Service) What(ctx context.Context, asked *hizov1.WhatRequest) (*hizov1.
 			r.Resource, r.Field, r.Version = upstream, "", 0
 		}
 		key := fmt.Sprintf("%s@%d#%s:%s", r.Resource, r.Version, r.Field, r.Id)
+		if !foreign && r.Version != 0 && isPurged(q.Store, r) {
+			key += "purged"
+		}
 		if seen[key] {
-			return nil, nil
+			return nil
 		}
 		if tokens != nil {
 			// Skip the record if the token that made the recorded request lacks the requested
 			// claim. Keep a record that cannot be decrypted, because its token is unknown.
 			if part, err := q.ReadPrivate(rec); err == nil && tokens[loginKey(rec, part.Claims)] == 0 {
-				return nil, nil
+				return nil
 			}
 		}
 		seen[key] = true
@@ -112,12 +119,12 @@ func (s *Service) What(ctx context.Context, asked *hizov1.WhatRequest) (*hizov1.
 				v.State, v.Remedy, v.Why = idTokenValidity(r, q.Now)
 			}
 		default:
-			v.State, v.Remedy, v.Why = versionValidity(q.Store, r, nil)
+			return versions.judge(v)
 		}
-		return v, nil
+		return []*hizov1.ReceivedValue{v}
 	})
 	if err == nil {
-		err = q.markRetired(out.Values)
+		err = q.markRetired(versions.replaced)
 	}
 	if err != nil {
 		return nil, err
@@ -181,94 +188,4 @@ func (q *auditRequest) tokensWithClaim(req *hizov1.WhatRequest) (map[string]int6
 		return nil, rejection
 	}
 	return tokens, nil
-}
-
-// markRetired checks the values whose state is "unknown", and updates those that a rotation has
-// retired since the query's start time. Searching the audit log is expensive, so one search covers
-// all values.
-func (q *auditRequest) markRetired(values []*hizov1.ReceivedValue) error {
-	open, retired := []*hizov1.ReceivedValue{}, map[string][]uint32{}
-	for _, v := range values {
-		if v.State == "unknown" && !isLease(v.Last) && v.Last.How != auditquery.HowOpen &&
-			q.vaults.Has(name.VaultOf(v.Last.Resource)) {
-			open, retired[v.Last.Resource] = append(open, v), nil
-		}
-	}
-	if len(open) == 0 {
-		return nil
-	}
-	query := fsm.AuditQuery{
-		Resources: slices.Collect(maps.Keys(retired)), Actions: []string{"rotation.retire"},
-		Where: auditquery.Succeeded,
-	}
-	for rec, err := range auditquery.FindRecords(q.ctx, q.Store, query, q.req.GetSinceUnixMs(), 0, 0) {
-		if err != nil {
-			return err
-		}
-		retired[rec.Resource] = append(retired[rec.Resource], rec.Version)
-	}
-	for _, v := range open {
-		v.State, v.Remedy, v.Why = versionValidity(q.Store, v.Last, retired[v.Last.Resource])
-	}
-	return nil
-}
-
-// versionValidity infers from a secret's version history whether the version that r delivered is
-// still valid. It never compares secret values, because a caller could use the result to confirm a
-// guessed value.
-func versionValidity(store *fsm.Store, r *hizov1.Release, retired []uint32) (state, remedy, why string) {
-	vault, path, _ := strings.Cut(r.Resource, "/")
-	head, _ := store.Secret(vault, path)
-	rotation, rotates := store.Rotation(vault, path)
-	only := rotation.Options.Map()["field"]
-	untouched := only != "" && r.Field != "" && r.Field != only
-	if remedy = "replace"; rotates && !untouched {
-		remedy = "rotate"
-	}
-	switch {
-	case head.Rotating && rotation.Attempt.Old == r.Version && !untouched:
-		return "valid", "wait", "a rotation is in progress and has not revoked this version yet"
-	case head.Current == r.Version:
-		return "valid", remedy, "the current version"
-	case untouched:
-		return "unknown", remedy, "the rotation changes only the field " + only
-	case slices.Contains(retired, r.Version):
-		return "rotated", "", "fields that the rotation does not change are as before"
-	case slices.ContainsFunc(retired, func(v uint32) bool { return v > r.Version }):
-		return "unknown", "replace",
-			"replaced manually, and rotated later: that has revoked it only if the account stayed the same"
-	}
-	return "unknown", remedy, "replaced or deleted manually: its server or a newer version may still have the value"
-}
-
-// isLease reports whether r records that a lease's credential was handed out, either to a client or
-// to the proxy for a connection to an upstream server.
-func isLease(r *hizov1.Release) bool {
-	return r.How == auditquery.HowLease ||
-		(r.How == auditquery.HowConnect || r.How == auditquery.HowCheck) && r.Id != ""
-}
-
-func leaseValidity(store *fsm.Store, r *hizov1.Release) (state, remedy, why string) {
-	id, err := fsm.ParseLease(r.Id)
-	switch l, ok := store.Lease(id); {
-	case err != nil:
-		return "unknown", "replace", "the record names no lease"
-	case !ok:
-		return "expired", "", "the lease has expired or was revoked"
-	case l.State == fsm.LeaseIrrevocable:
-		return "unknown", "replace", "the user " + l.Username + " could not be dropped: see `hizo lease failed list`"
-	case l.State == fsm.LeaseRevoking:
-		return "valid", "wait", "the user " + l.Username + " is being dropped"
-	default:
-		return "valid", "revoke", "the user " + l.Username + ", until " + request.FormatTime(l.Expires)
-	}
-}
-
-// idTokenValidity estimates whether a released ID token is still valid. It assumes the maximum
-// lifetime, because the configured lifetime may have changed since the token was issued.
-func idTokenValidity(r *hizov1.Release, now int64) (state, remedy, why string) {
-	if now < r.GetTimeUnixMs()+grant.MaxIDTokenTTL*1000 {
-		return "unknown", "wait", "an ID token expires within an hour; sessions that it has opened end at its audience"
-	}
-	return "expired", "", "the ID token has expired; sessions that it has opened end at its audience"
 }

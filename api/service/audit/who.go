@@ -54,13 +54,13 @@ func (s *Service) Who(ctx context.Context, asked *hizov1.WhoRequest) (*hizov1.Wh
 	}
 	stored, out := storedSince(q.Store, of, req.Version), &hizov1.WhoResponse{}
 	out.Releases, out.NextBefore, err = fillResultPage(s.limits, asked.GetLimit(), q.records(query),
-		func(rec fsm.AuditRecord) (*hizov1.Release, error) {
+		func(rec fsm.AuditRecord) []*hizov1.Release {
 			r := auditquery.ParseRelease(rec)
 			switch {
 			case r == nil, len(req.How) > 0 && !slices.Contains(req.How, r.How),
 				r.How == auditquery.HowBackup && rec.Time < stored, r.How != auditquery.HowBackup && req.Version != 0 &&
 					r.Version == 0:
-				return nil, nil
+				return nil
 			}
 			if r.How == auditquery.HowBackup && !q.clusterWide() {
 				r.Detail = "" // it describes the backup of the whole cluster
@@ -68,7 +68,7 @@ func (s *Service) Who(ctx context.Context, asked *hizov1.WhoRequest) (*hizov1.Wh
 			q.hideForeignRun(r)
 			whole := s.recordToProto(q.Result, rec)
 			r.Resource, r.ClientAddress, r.Reason = req.Resource, whole.ClientAddress, whole.Reason
-			return r, nil
+			return []*hizov1.Release{r}
 		})
 	if err != nil {
 		return nil, err

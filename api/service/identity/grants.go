@@ -178,7 +178,10 @@ func (s *Service) RevokeGrant(
 			// Remove only the policy's permit statements. Removing its forbid statements would
 			// widen access.
 			_, forbids, err := policy.Permits(policy.Source{Name: p.Name, Text: p.Text})
-			if err != nil || forbids == "" {
+			if err != nil {
+				return nil, apierror.Conflict("%v: replace the policy with `hizo policy put`, or delete it", err)
+			}
+			if forbids == "" {
 				return body, nil
 			}
 			p.Text, p.By = forbids, attempt.Caller.Name

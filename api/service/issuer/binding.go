@@ -2,6 +2,7 @@ package issuer
 
 import (
 	"context"
+	"fmt"
 	"iter"
 	"maps"
 	"regexp"
@@ -13,6 +14,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/hizo/hizo/api/apierror"
+	"github.com/hizo/hizo/api/auth/federation"
 	"github.com/hizo/hizo/api/gate"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/internal/request"
@@ -67,34 +69,37 @@ func (s *Service) PutBinding(ctx context.Context, req *hizov1.PutBindingRequest)
 		return nil, apierror.Invalid("match",
 			"this binding would accept every token of the issuer: give --match or --condition")
 	}
-	condition := sync.OnceValues(func() (*policy.Condition, error) {
-		if record.Condition == "" {
-			return nil, nil
-		}
-		return policy.ParseCondition(record.Condition)
-	})
+	// Parse the condition only for authorized callers, and only once per request.
+	compile := sync.OnceValues(func() (*federation.Binding, error) { return federation.CompileBinding(record) })
 	t := request.OnBinding(policy.BindingPut, record.Name)
 	t.Detail = "workload/" + record.Workload + " by issuer " + record.Issuer
 	t.About = []string{fsm.ObjIssuer(record.Issuer), "workload/" + record.Workload}
-	res, err := s.gate.Do(ctx, &gate.Call{
+	call := &gate.Call{
 		Mutation: req, Subjects: []gate.Subject{t},
 		Object: "issuer " + record.Issuer + " or workload " + record.Workload,
-		Body: func(a *gate.Attempt) (fsm.Body, error) {
-			c, err := condition()
-			if err != nil {
+	}
+	call.Body = func(a *gate.Attempt) (fsm.Body, error) {
+		b, err := compile()
+		if err != nil {
+			return nil, err
+		}
+		a.DependOn(fsm.ObjIssuer(record.Issuer))
+		if i, ok := a.Store.Issuer(record.Issuer); ok {
+			if err := checkBinding(i.URL, b); err != nil {
 				return nil, err
 			}
-			a.DependOn(fsm.ObjIssuer(record.Issuer))
-			if i, ok := a.Store.Issuer(record.Issuer); ok {
-				if err := checkBinding(i.URL, record, c); err != nil {
-					return nil, err
-				}
-			}
-			record.By, record.Created = a.Caller.Name, a.Now
-			record.MAC, err = a.MAC(record)
-			return &fsm.ClaimBindingPut{Binding: record}, err
-		},
-	})
+		}
+		record.By, record.Created = a.Caller.Name, a.Now
+		record.MAC, err = a.MAC(record)
+		call.Detail = bindingRules(&record)
+		put := &fsm.ClaimBindingPut{Binding: record}
+		a.DependOn(fsm.ObjClaimBinding(record.Name))
+		if earlier, ok := a.Store.ClaimBinding(record.Name); ok && !b.CanRecheck(earlier) {
+			put.Binding.Epoch = fsm.NewEpoch
+		}
+		return put, err
+	}
+	res, err := s.gate.Do(ctx, call)
 	if err != nil {
 		return nil, err
 	}
@@ -102,6 +107,19 @@ func (s *Service) PutBinding(ctx context.Context, req *hizov1.PutBindingRequest)
 		record = now
 	}
 	return bindingToProto(record), nil
+}
+
+// bindingRules describes for the audit log which tokens a validated binding accepts.
+func bindingRules(b *fsm.ClaimBinding) string {
+	var rules []string
+	for _, c := range b.Match {
+		rules = append(rules, fmt.Sprintf("%q=%q", c.Name, c.Value))
+	}
+	if b.Condition != "" {
+		rules = append(rules, fmt.Sprintf("%q", b.Condition))
+	}
+	return fmt.Sprintf("if %s, for %s", request.Summarize(strings.Join(rules, " and ")),
+		time.Duration(b.MaxTTL)*time.Millisecond)
 }
 
 func parseMatches(in []*hizov1.Claim) ([]fsm.Claim, error) {
@@ -200,22 +218,14 @@ func isAWS(url string) bool { return strings.Contains(url, ".tokens.sts.") }
 
 // checkBinding rejects a binding that outsiders could satisfy, or that uses a claim whose value the
 // caller chooses: AWS copies the parameters Tags and Scope of GetWebIdentityToken into the token.
-// The condition c may be nil.
-func checkBinding(url string, b fsm.ClaimBinding, c *policy.Condition) error {
-	used := slices.Clone(b.Carry) // policies rely on these
-	for _, m := range b.Match {
-		used = append(used, m.Name)
-	}
-	if c != nil {
-		used = append(used, c.Claims()...)
-	}
-	for _, claim := range used {
+func checkBinding(url string, b *federation.Binding) error {
+	for _, claim := range b.ClaimNames() { // policies rely on the carried claims
 		if isAWS(url) && (claim == "scope" || strings.HasPrefix(claim, "https://sts.amazonaws.com/.request_tags.")) {
 			return apierror.Invalid("match",
 				"the caller chooses the claims request_tags and scope of an AWS token: compare sub with the role's ARN")
 		}
 	}
-	return checkTenant(url, b.Match, c)
+	return checkTenant(url, b.Match, b.Compiled)
 }
 
 // wholeOwner matches claim values and patterns that spell out the owner's full name. It matches
@@ -238,20 +248,6 @@ func checkTenant(url string, match []fsm.Claim, c *policy.Condition) error {
 		"this issuer signs for everybody who has an account there, and outsiders can satisfy this binding: compare one of %s with your own", strings.Join(slices.Sorted(maps.Keys(own)), ", "))
 }
 
-// checkStoredBinding is like checkBinding, for a stored binding.
-func checkStoredBinding(url string, b fsm.ClaimBinding) error {
-	if tenantClaims(url) == nil && !isAWS(url) {
-		return nil
-	}
-	var c *policy.Condition
-	if b.Condition != "" {
-		// If the condition fails to parse, c stays nil, and checkBinding treats the binding as
-		// having no condition.
-		c, _ = policy.ParseCondition(b.Condition)
-	}
-	return checkBinding(url, b, c)
-}
-
 // checkBindings runs when an issuer is created or its URL changes. Every existing binding of the
 // issuer must pass checkBinding for the new URL. Even a new issuer may have bindings, left over from
 // a deleted issuer of the same name.
@@ -262,7 +258,11 @@ func checkBindings(a *gate.Attempt, next *fsm.Issuer) error {
 	}
 	a.DependOn(fsm.ObjClaimBindings)
 	for _, b := range a.Store.ClaimBindings() {
-		if b.Issuer != next.Name || checkStoredBinding(next.URL, b) == nil {
+		if b.Issuer != next.Name {
+			continue
+		}
+		// A condition that does not parse counts as no condition.
+		if compiled, _ := federation.CompileBinding(b); checkBinding(next.URL, compiled) == nil {
 			continue
 		}
 		problem := "this issuer signs for everybody who has an account there, and outsiders could satisfy"

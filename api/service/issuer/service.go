@@ -7,6 +7,7 @@ import (
 	"crypto/sha256"
 	"encoding/hex"
 	"fmt"
+	"slices"
 	"sync"
 	"time"
 
@@ -80,25 +81,33 @@ func (s *Service) PutIssuer(ctx context.Context, req *hizov1.PutIssuerRequest) (
 	// Run the check lazily, so that keys are parsed only after the caller has been authorized.
 	valid := sync.OnceValue(func() error { return s.federation.Check(record) })
 	var stored fsm.Issuer
-	res, err := s.gate.Do(ctx, &gate.Call{
+	call := &gate.Call{
 		Mutation: req, Subjects: []gate.Subject{t},
-		Body: func(a *gate.Attempt) (fsm.Body, error) {
-			if len(record.Audiences) == 0 {
-				record.Audiences = []string{defaultAudience(a.Cluster.ID)}
-			}
-			if err := valid(); err != nil {
-				return nil, err
-			}
-			if err := checkBindings(a, &record); err != nil {
-				return nil, err
-			}
-			record.By, record.Created = a.Caller.Name, a.Now
-			var err error
-			record.MAC, err = a.MAC(record)
-			stored = record
-			return &fsm.IssuerPut{Issuer: record, RevokeTokens: req.GetRevokeLogins()}, err
-		},
-	})
+	}
+	call.Body = func(a *gate.Attempt) (fsm.Body, error) {
+		if len(record.Audiences) == 0 {
+			record.Audiences = []string{defaultAudience(a.Cluster.ID)}
+		}
+		if err := valid(); err != nil {
+			return nil, err
+		}
+		if err := checkBindings(a, &record); err != nil {
+			return nil, err
+		}
+		record.By, record.Created = a.Caller.Name, a.Now
+		var err error
+		record.MAC, err = a.MAC(record)
+		stored = record
+		call.Detail = issuerRules(&record)
+		a.DependOn(fsm.ObjIssuer(record.Name))
+		earlier, ok := a.Store.Issuer(record.Name)
+		revoke := req.GetRevokeLogins() || ok && isStricter(&record, &earlier)
+		if revoke {
+			call.Detail += ", logins revoked"
+		}
+		return &fsm.IssuerPut{Issuer: record, RevokeTokens: revoke}, err
+	}
+	res, err := s.gate.Do(ctx, call)
 	if err != nil {
 		return nil, err
 	}
@@ -118,6 +127,30 @@ func issuerDetail(i *fsm.Issuer) string {
 		keys = "from " + request.Truncate(i.KeysURL, issuer.MaxURL)
 	}
 	return fmt.Sprintf("%s %s, keys %s", request.Truncate(i.Kind, 16), request.Truncate(i.URL, issuer.MaxURL), keys)
+}
+
+// issuerRules describes for the audit log which tokens a validated issuer accepts.
+func issuerRules(i *fsm.Issuer) string {
+	text := fmt.Sprintf("with audiences %q, algorithms %s, max age %s, once %t", i.Audiences, i.Algorithms,
+		time.Duration(i.MaxAge)*time.Millisecond, i.Once)
+	if len(i.CA) > 0 {
+		text += fmt.Sprintf(", CA sha256:%x", sha256.Sum256(i.CA))
+	}
+	if i.Local {
+		text += ", local addresses allowed"
+	}
+	return text
+}
+
+// isStricter reports whether `next` rejects tokens that `earlier` accepted. Logins do not keep their
+// tokens, so all of them must then be revoked. Keys do not count, because providers rotate them.
+func isStricter(next, earlier *fsm.Issuer) bool {
+	lacks := func(have, want []string) bool {
+		return slices.ContainsFunc(want, func(s string) bool { return !slices.Contains(have, s) })
+	}
+	return next.Kind != earlier.Kind || next.URL != earlier.URL || next.MaxAge < earlier.MaxAge ||
+		next.Once && !earlier.Once || lacks(next.Audiences, earlier.Audiences) ||
+		lacks(next.Algorithms, earlier.Algorithms)
 }
 
 func issuerToProto(i fsm.Issuer) *hizov1.Issuer {

@@ -4,6 +4,7 @@
 package key
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -103,8 +104,11 @@ func checkSubject(store *fsm.Store, text string) error {
 		}
 		return nil
 	}
-	return apierror.Invalid("subject",
-		"rotate root, node-shares, key-holder-shares, certificates, vaults, or vault/NAME")
+	return errSubject()
+}
+
+func errSubject() error {
+	return apierror.Invalid("subject", "rotate root, node-shares, key-holder-shares, certificates, vaults, or vault/NAME")
 }
 
 // Rotate starts a key rotation. If a rotation of the same keys is already running, Rotate lets it
@@ -120,8 +124,7 @@ func (s *Service) Rotate(ctx context.Context, req *hizov1.RotateRequest) (*hizov
 		t.Action = policy.KeysHolders
 	}
 	if len(what) > maxSubject {
-		return nil, apierror.Invalid("subject",
-			"rotate root, node-shares, key-holder-shares, certificates, vaults, or vault/NAME")
+		return nil, errSubject()
 	}
 	c.Body = func(a *gate.Attempt) (fsm.Body, error) {
 		if err := checkSubject(a.Store, what); err != nil {
@@ -138,7 +141,14 @@ func (s *Service) Rotate(ctx context.Context, req *hizov1.RotateRequest) (*hizov
 				return nil, err
 			}
 		}
-		c.Body = func(a *gate.Attempt) (fsm.Body, error) { return s.proposeKeyHolders(a, req) }
+		c.Body = func(a *gate.Attempt) (fsm.Body, error) {
+			body, err := s.proposeKeyHolders(a, req)
+			if err != nil {
+				return nil, err
+			}
+			c.Detail = body.Set.Describe()
+			return body, nil
+		}
 	}
 	c.Subjects = []gate.Subject{t}
 	res, err := s.gate.Do(ctx, c)
@@ -154,7 +164,7 @@ func (s *Service) Rotate(ctx context.Context, req *hizov1.RotateRequest) (*hizov
 const maxSubject = 128
 
 // proposeKeyHolders generates new Shamir shares for the key holders.
-func (s *Service) proposeKeyHolders(a *gate.Attempt, req *hizov1.RotateRequest) (fsm.Body, error) {
+func (s *Service) proposeKeyHolders(a *gate.Attempt, req *hizov1.RotateRequest) (*fsm.KeyHoldersPropose, error) {
 	a.DependOn(fsm.ObjCluster)
 	a.DependOn(fsm.ObjKeyHoldersNext)
 	if next, _ := a.Store.KeyHolderSets(); next != nil {
@@ -182,32 +192,35 @@ func (s *Service) proposeKeyHolders(a *gate.Attempt, req *hizov1.RotateRequest) 
 func (s *Service) SetKeySchedule(ctx context.Context, req *hizov1.SetKeyScheduleRequest) (*hizov1.KeyRotation, error) {
 	what := req.GetSubject()
 	if len(what) > maxSubject {
-		return nil, apierror.Invalid("subject",
-			"a subject is root, node-shares, key-holder-shares, certificates, vaults, or vault/NAME")
+		return nil, errSubject()
 	}
 	in := req.GetSchedule()
-	res, err := s.gate.Do(ctx, &gate.Call{
+	call := &gate.Call{
 		Mutation: req, Subjects: []gate.Subject{onKeys(policy.KeysSchedule, what)},
-		Body: func(a *gate.Attempt) (fsm.Body, error) {
-			if err := checkSubject(a.Store, what); err != nil {
-				return nil, err
-			}
-			k := fsm.KeyRotation{
-				Every: in.GetEverySeconds() * 1000, Cron: in.GetCron(), Zone: in.GetZone(), Window: in.GetWindow(),
-			}
-			if in != nil && (in.GetEverySeconds() < 0 || in.GetEverySeconds() > int64(schedule.MaxEvery/time.Second) ||
-				k.Every == 0 && k.Cron == "") {
-				return nil, apierror.Invalid("schedule", "give an interval or a cron expression")
-			}
-			next, err := cluster.NextKeyRotation(k, time.UnixMilli(a.Now))
-			if errors.Is(err, schedule.ErrSpec) {
-				return nil, apierror.Invalid("schedule", "%s", err)
-			}
-			return &fsm.KeySchedule{
-				Name: what, Every: k.Every, Cron: k.Cron, Zone: k.Zone, Window: k.Window, Next: next,
-			}, nil
-		},
-	})
+	}
+	call.Body = func(a *gate.Attempt) (fsm.Body, error) {
+		if err := checkSubject(a.Store, what); err != nil {
+			return nil, err
+		}
+		k := fsm.KeyRotation{
+			Every: in.GetEverySeconds() * 1000, Cron: in.GetCron(), Zone: in.GetZone(), Window: in.GetWindow(),
+		}
+		if in != nil && (in.GetEverySeconds() < 0 || in.GetEverySeconds() > int64(schedule.MaxEvery/time.Second) ||
+			k.Every == 0 && k.Cron == "") {
+			return nil, apierror.Invalid("schedule", "give an interval or a cron expression")
+		}
+		next, err := cluster.NextKeyRotation(k, time.UnixMilli(a.Now))
+		if errors.Is(err, schedule.ErrSpec) {
+			return nil, apierror.Invalid("schedule", "%s", err)
+		}
+		call.Detail = schedule.Spec{
+			Every: time.Duration(k.Every) * time.Millisecond, Cron: k.Cron, Zone: k.Zone, Window: k.Window,
+		}.String()
+		return &fsm.KeySchedule{
+			Name: what, Every: k.Every, Cron: k.Cron, Zone: k.Zone, Window: k.Window, Next: next,
+		}, err
+	}
+	res, err := s.gate.Do(ctx, call)
 	if err != nil {
 		return nil, err
 	}
@@ -290,10 +303,7 @@ func (s *Service) KeyHolderShares(
 		Subjects: []gate.Subject{onKeys(policy.KeysConfirm, fsm.KeyKeyHolderShares)},
 	}, func(res *gate.Result) (*hizov1.KeyHolderSharesResponse, error) {
 		next, current := res.Store.KeyHolderSets()
-		set := next
-		if set == nil {
-			set = current
-		}
+		set := cmp.Or(next, current)
 		if set == nil {
 			return nil, apierror.NotFound(
 				"the key holders' shares have not been rotated: those of `hizo cluster init` are in force")
@@ -338,10 +348,7 @@ func (s *Service) ConfirmKeyHolderShare(
 		return nil, err
 	}
 	next, current := res.Store.KeyHolderSets()
-	set := next
-	if set == nil {
-		set = current
-	}
+	set := cmp.Or(next, current)
 	if set == nil {
 		return nil, apierror.WithObject(apierror.New(hizov1.ReasonNotFound), "set of key holder shares")
 	}

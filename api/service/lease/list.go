@@ -20,6 +20,7 @@ type leaseSelection struct {
 	// These are the arguments for fsm.Store.Leases. `of` is the kind of filter, and `name` is the
 	// value to match. Both are empty to select all leases.
 	of, name string
+	object   string // database key of the role, pipeline or identity
 	subject  gate.Subject
 }
 
@@ -40,18 +41,20 @@ func selectLeases(action policy.Action, role, pipeline, identity, claim string) 
 	sel := leaseSelection{subject: gate.OnSystem(action)}
 	switch {
 	case role != "":
-		if _, err := name.ParseLeaseRole(role); err != nil {
+		r, err := name.ParseLeaseRole(role)
+		if err != nil {
 			return sel, err
 		}
-		sel.of, sel.name, sel.subject.Name, sel.subject.Detail = fsm.LeasesOfRole, role, role, "leases of the role"
-		sel.subject.Resource = policy.Vault(name.VaultOf(role))
+		sel.of, sel.name, sel.object = fsm.LeasesOfRole, role, fsm.ObjLeaseRole(r.Vault, r.Role)
+		sel.subject.Resource, sel.subject.Name, sel.subject.Detail = policy.Vault(r.Vault), role, "leases of the role"
 	case pipeline != "":
-		if _, err := name.ParseResource(pipeline); err != nil {
+		p, err := name.ParseResource(pipeline)
+		if err != nil {
 			return sel, err
 		}
-		sel.of, sel.name, sel.subject.Name, sel.subject.Detail = fsm.LeasesOfPipeline, pipeline, pipeline,
-			"leases of the pipeline"
-		sel.subject.Resource = policy.Vault(name.VaultOf(pipeline))
+		sel.of, sel.name, sel.object = fsm.LeasesOfPipeline, pipeline, fsm.ObjPipeline(p.Vault, p.Path)
+		sel.subject.Resource, sel.subject.Name = policy.Vault(p.Vault), pipeline
+		sel.subject.Detail = "leases of the pipeline"
 	case claim != "":
 		key, value, ok := strings.Cut(claim, "=")
 		if !ok || key == "" {
@@ -64,7 +67,7 @@ func selectLeases(action policy.Action, role, pipeline, identity, claim string) 
 		if err != nil {
 			return sel, err
 		}
-		sel.of, sel.name, sel.subject = fsm.LeasesOfPrincipal, p.String(), gate.OnIdentity(action, p)
+		sel.of, sel.name, sel.object, sel.subject = fsm.LeasesOfPrincipal, p.String(), p.String(), gate.OnIdentity(action, p)
 	}
 	return sel, nil
 }

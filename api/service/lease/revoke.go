@@ -4,6 +4,9 @@ import (
 	"context"
 	"errors"
 
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/metadata"
+
 	"github.com/hizo/hizo/api/apierror"
 	"github.com/hizo/hizo/api/gate"
 	"github.com/hizo/hizo/api/hizov1"
@@ -25,6 +28,7 @@ func (s *Service) Revoke(ctx context.Context, req *hizov1.RevokeLeasesRequest) (
 	if err != nil {
 		return nil, err
 	}
+	none := false // the selection has no leases
 	switch one, many, own := req.GetId() != "", sel.of != "", req.GetOwnLogin(); {
 	case one && !many && !own:
 		if body.ID, err = parseLeaseID(req.GetId()); err != nil {
@@ -43,6 +47,14 @@ func (s *Service) Revoke(ctx context.Context, req *hizov1.RevokeLeasesRequest) (
 		}
 	case many && !one && !own:
 		body.Of, body.Name, c.Subjects = sel.of, sel.name, []gate.Subject{sel.subject}
+		c.Body = func(a *gate.Attempt) (fsm.Body, error) {
+			leases, _ := a.Store.Leases(sel.of, sel.name, "", 1)
+			// A typo must not look like a revocation. A deleted role or pipeline can still have leases.
+			if none = len(leases) == 0 && !a.IsRetry(); none && sel.object != "" && a.Store.Index(sel.object) == 0 {
+				return nil, apierror.NotFound("%s %s not found: check its spelling", sel.of, sel.name)
+			}
+			return body, nil
+		}
 		// Put the claim in Reason, because the audit log stores that field encrypted.
 		c.Reason = request.Truncate(req.GetClaim(), request.MaxClaimBytes)
 	case own && !one && !many:
@@ -56,6 +68,10 @@ func (s *Service) Revoke(ctx context.Context, req *hizov1.RevokeLeasesRequest) (
 			return nil, noSuchLease()
 		}
 		return nil, err
+	}
+	if none {
+		// fails only if ctx does not belong to a gRPC call
+		_ = grpc.SetHeader(ctx, metadata.Pairs(hizov1.MetaNotice, "no lease matched, so none was revoked"))
 	}
 	return &hizov1.RevokeLeasesResponse{}, nil
 }

@@ -1,6 +1,7 @@
 package lease
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -130,24 +131,13 @@ func (s *Service) dryRun(ctx context.Context, role fsm.LeaseRole, a *gate.Attemp
 
 // parseLeaseRole validates a request and converts it to a role.
 func parseLeaseRole(req *hizov1.PutLeaseRoleRequest, admin name.Resource) (fsm.LeaseRole, error) {
-	ttl, longest, limit := req.GetTtlSeconds(), req.GetMaxTtlSeconds(), req.GetLimit()
-	if ttl == 0 {
-		ttl = int64(defaultLeaseTTL / time.Second)
-	}
-	if longest == 0 {
-		longest = max(ttl, int64(defaultLeaseMax/time.Second))
-	}
-	if limit == 0 {
-		limit = defaultLeaseLimit
-	}
+	ttl := cmp.Or(req.GetTtlSeconds(), int64(defaultLeaseTTL/time.Second))
+	longest := cmp.Or(req.GetMaxTtlSeconds(), max(ttl, int64(defaultLeaseMax/time.Second)))
+	limit := cmp.Or(req.GetLimit(), defaultLeaseLimit)
 	role := fsm.LeaseRole{
 		Vault: req.GetVault(), Name: req.GetName(), Target: req.GetKind(),
 		Config:    fsm.NewTargetOptions(req.GetConfig()),
 		AdminPath: admin.Path, DefaultTTL: ttl * 1000, MaxTTL: longest * 1000, Limit: limit,
-	}
-	size := 0
-	for _, o := range role.Config {
-		size += len(o.Name) + len(o.Value)
 	}
 	switch {
 	case ttl < 1 || ttl > int64(maxLeaseTTL/time.Second):
@@ -157,7 +147,7 @@ func parseLeaseRole(req *hizov1.PutLeaseRoleRequest, admin name.Resource) (fsm.L
 			"the maximum is at least the time of one lease, and at most %s", maxLeaseTTL)
 	case limit > fsm.MaxRoleLeases:
 		return role, apierror.Invalid("limit", "a role has at most %d leases at a time", fsm.MaxRoleLeases)
-	case len(role.Config) > fsm.MaxLeaseOptions || size > maxLeaseConfig:
+	case len(role.Config) > fsm.MaxLeaseOptions || role.Config.Size() > maxLeaseConfig:
 		return role, apierror.Invalid("config", "a role has at most %d options of %d bytes together",
 			fsm.MaxLeaseOptions, maxLeaseConfig)
 	}

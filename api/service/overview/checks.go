@@ -260,9 +260,13 @@ func (s *survey) checkKeys() error {
 	}
 	next, current := s.Store.KeyHolderSets()
 	if set := cmp.Or(next, current); set != nil && slices.Contains(set.Confirmed, 0) {
-		confirmed := slices.DeleteFunc(slices.Clone(set.Confirmed), func(at int64) bool { return at == 0 })
 		s.add(hizov1.KeySharesUnconfirmed.Warning("", fmt.Sprintf("%d of %d key holders have confirmed their new share.",
-			len(confirmed), len(set.Recipients)), "hizo operator shares").Since(set.Proposed))
+			set.Confirmations(), len(set.Recipients)), "hizo operator shares").Since(set.Proposed))
+	}
+	if k, _ := s.Store.KeyRotation(fsm.KeyKeyHolderShares); current != nil && s.age(k.Last) < day {
+		s.add(hizov1.KeySharesReplaced.Warning("", fmt.Sprintf(
+			"The key holders' shares were replaced: %d of %d can decrypt everything. Check whose they are.",
+			current.Threshold, len(current.Recipients)), "hizo operator shares").Since(k.Last))
 	}
 	return nil
 }

@@ -108,7 +108,7 @@ func newPipelineCheck(a *gate.Attempt, n name.PipelineName) (*pipelineCheck, err
 	}
 	if len(c.runners) == 0 {
 		c.out.Warnings = append(c.out.Warnings, fmt.Sprintf(
-			"no identity runs this pipeline: ask a SecurityEngineer for `hizo pipeline identity add %s WORKLOAD`", n))
+			"no identity runs this pipeline: ask a SecurityEngineer for `hizo pipeline allow %s WHO`", n))
 	}
 	c.policies, err = a.Policies()
 	return c, err

@@ -98,6 +98,13 @@ func (c *pipelineCheck) isByRunner(rec fsm.AuditRecord) bool {
 	return slices.Contains(c.runners, rec.Principal) || slices.Contains(c.runners, gate.GroupFromDetail(rec.Detail))
 }
 
+// allowedAt returns the Raft index at which a user or workload was last allowed to run the pipeline,
+// or 0.
+func (c *pipelineCheck) allowedAt(principal string) uint64 {
+	p := &c.run.Pipeline
+	return max(c.Store.Index(fsm.ObjRunner(principal)), c.Store.Index(fsm.ObjPipelineUser(p.Vault, p.Name, principal)))
+}
+
 // explain fills in what a denied request asked for, and why it was denied.
 func (c *pipelineCheck) explain(rec fsm.AuditRecord, run *checkedRun) {
 	what, because, _ := strings.Cut(auditquery.TrimDetail(rec.Detail), ": ")
@@ -143,6 +150,8 @@ func (c *pipelineCheck) explain(rec fsm.AuditRecord, run *checkedRun) {
 		run.Why, run.Missing = "this user is not allowed to run the pipeline: ask a SecurityEngineer", rec.Principal
 	case !has:
 		run.Why, run.Missing = "the pipeline does not have this: check the spelling, or ask a SecurityEngineer to add it", run.Asked
+	case c.allowedAt(rec.Principal) > rec.Index:
+		run.Why = "at that time this identity was not allowed to run the pipeline; it is now"
 	default:
 		run.Why = "at that time the pipeline did not grant it in this form: compare the job's configuration with the variables"
 	}

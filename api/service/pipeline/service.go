@@ -224,6 +224,9 @@ func (s *Service) SetIdentities(ctx context.Context, req *hizov1.SetIdentitiesRe
 				if a.Store.Index(id) == 0 {
 					return apierror.NotFound("%s not found: see `hizo pipeline show %s`", id, p)
 				}
+				if other, ok := a.Store.PipelineOf(id); ok && other.Name != p.Name {
+					return apierror.NotFound("%s does not run %s, but %s/%s", id, p, other.Vault, other.Name)
+				}
 			}
 			next.Identities = append(next.Identities, add...)
 			slices.Sort(next.Identities)

@@ -2,6 +2,7 @@ package pipeline
 
 import (
 	"context"
+	"slices"
 	"strings"
 
 	"github.com/hizo/hizo/api/apierror"
@@ -26,7 +27,7 @@ func (s *Service) SetUsers(ctx context.Context, req *hizov1.SetUsersRequest) (*h
 	var subjects []gate.Subject
 	for _, text := range req.GetUsers() {
 		if strings.HasPrefix(text, "workload/") {
-			return nil, apierror.Invalid("users", "this takes people: for workloads, use `hizo pipeline identity`")
+			return nil, apierror.Invalid("users", "this takes people: for workloads, call SetIdentities")
 		}
 		u, err := name.ParseGrantee(text)
 		if err != nil {
@@ -60,12 +61,18 @@ func (s *Service) SetUsers(ctx context.Context, req *hizov1.SetUsersRequest) (*h
 				// Reject an unknown user even when the request removes users. Otherwise a typo
 				// would look like a successful revocation.
 				if have, ok := a.Store.User(u.Name); u.Kind == name.KindUser && (!ok || have.Disabled && !body.Remove) {
-					return nil, apierror.NotFound(
-						"%s does not exist, has not enrolled or is disabled: see `hizo user list`", u)
+					return nil, apierror.NotFound("%s does not exist, has not enrolled or is disabled: "+
+						"check the name, or ask a cluster-wide SecurityEngineer for `hizo user list`", u)
 				}
 				_, allowed := a.Store.PipelineUser(p.Vault, p.Name, u.String())
-				if u.Kind == name.KindGroup && body.Remove && !allowed {
-					return nil, apierror.NotFound("%s is not allowed to run %s: see `hizo pipeline show %[2]s`", u, p)
+				if body.Remove && !allowed {
+					if u.Kind == name.KindGroup {
+						return nil, apierror.NotFound("%s is not allowed to run %s: see `hizo pipeline show %[2]s`", u, p)
+					}
+					if slices.ContainsFunc(a.Store.PipelineUsers(p.Vault, p.Name), isGroup) {
+						return nil, apierror.NotFound("%s has no permission of their own, and keeps that of a group "+
+							"if they are a member: see `hizo pipeline show %s`", u, p)
+					}
 				}
 				grant := fsm.PipelineUser{Vault: p.Vault, Pipeline: p.Name, Principal: u.String()}
 				if !body.Remove {
@@ -83,3 +90,5 @@ func (s *Service) SetUsers(ctx context.Context, req *hizov1.SetUsersRequest) (*h
 	}
 	return loadPipeline(res, p)
 }
+
+func isGroup(u fsm.PipelineUser) bool { return strings.HasPrefix(u.Principal, "group/") }

@@ -51,41 +51,40 @@ func checkPolicyName(n string) error {
 	return err
 }
 
-// PutPolicy stores a policy if it is valid and compiles together with the stored policies. The
-// response warns about statements that will not work as their text suggests.
+// PutPolicy stores a policy if it is valid. The response warns about statements that will not work
+// as their text suggests.
 func (s *Service) PutPolicy(ctx context.Context, req *hizov1.PutPolicyRequest) (*hizov1.Policy, error) {
 	if err := checkPolicyName(req.GetName()); err != nil {
 		return nil, err
 	}
-	if len(req.GetText()) > s.limits.Policy {
-		return nil, apierror.Invalid("text", "a policy has at most %d bytes: split it", s.limits.Policy)
+	if len(req.GetText()) > policy.MaxText {
+		return nil, apierror.Invalid("text", "a policy has at most %d bytes: split it", policy.MaxText)
 	}
 	// Parse the policy only for authorized callers, and only once per request.
 	valid := sync.OnceValue(func() error { return policy.Validate(req.GetName(), req.GetText()) })
 	var warned []string
-	res, err := s.gate.Do(ctx, &gate.Call{
+	call := &gate.Call{
 		Mutation: req,
 		Subjects: []gate.Subject{request.OnPolicy(policy.PolicyPut, req.GetName())},
-		Body: func(a *gate.Attempt) (fsm.Body, error) {
-			if err := valid(); err != nil {
-				return nil, err
-			}
-			// Check that the new policy compiles together with the stored ones. If another policy
-			// changes concurrently, the call is retried and this check runs again.
-			sources := append(policiesExcept(a.Store, req.GetName()),
-				policy.Source{Name: req.GetName(), Text: req.GetText()})
-			if _, err := policy.Compile(sources); err != nil {
-				return nil, err
-			}
-			p := fsm.Policy{Name: req.GetName(), Text: req.GetText(), By: a.Caller.Name, Created: a.Now}
-			var err error
-			if warned, err = warnings(a.Query(), sources[len(sources)-1]); err != nil {
-				return nil, err
-			}
-			p.MAC, err = a.MAC(p)
-			return &fsm.PolicyPut{Policy: p}, err
-		},
-	})
+	}
+	call.Body = func(a *gate.Attempt) (fsm.Body, error) {
+		if err := valid(); err != nil {
+			return nil, err
+		}
+		// If another policy changes concurrently, the call is retried and this check runs again.
+		if len(policiesExcept(a.Store, req.GetName())) >= policy.MaxPolicies {
+			return nil, policy.ErrTooMany
+		}
+		p := fsm.Policy{Name: req.GetName(), Text: req.GetText(), By: a.Caller.Name, Created: a.Now}
+		var err error
+		if warned, err = warnings(a.Query(), policy.Source{Name: p.Name, Text: p.Text}); err != nil {
+			return nil, err
+		}
+		call.Detail = fmt.Sprintf("%q", request.Summarize(p.Text))
+		p.MAC, err = a.MAC(p)
+		return &fsm.PolicyPut{Policy: p}, err
+	}
+	res, err := s.gate.Do(ctx, call)
 	if err != nil {
 		return nil, err
 	}

@@ -47,8 +47,8 @@ func (s *Service) Who(ctx context.Context, req *hizov1.WhoCanRequest) (*hizov1.W
 		return nil, apierror.Invalid("action",
 			"the actions are reveal, inject, connect and put: name one of them, or none")
 	}
-	if len(req.GetDraftText()) > s.limits.Policy {
-		return nil, apierror.Invalid("draft_text", "a policy has at most %d bytes: split it", s.limits.Policy)
+	if len(req.GetDraftText()) > policy.MaxText {
+		return nil, apierror.Invalid("draft_text", "a policy has at most %d bytes: split it", policy.MaxText)
 	}
 	call := &gate.Call{Subjects: []gate.Subject{
 		{Action: policy.PolicyExplain, Resource: policy.Vault(of.Vault), Name: resource, Detail: "who can get it"},
@@ -316,9 +316,6 @@ func (w *whoQuery) pipelinePaths(matches func(reference string) bool) map[string
 // leavePipelineCommand returns the CLI command that removes one principal's permission to run a
 // pipeline. The command does not affect the pipeline's other users and workloads.
 func leavePipelineCommand(pipeline string, who *gate.Caller) string {
-	if who.Principal.Kind == name.KindWorkload {
-		return "hizo pipeline identity remove " + pipeline + " " + who.Principal.Name
-	}
 	return "hizo pipeline disallow " + pipeline + " " + name.ShellWord(who.Name)
 }
 

@@ -3,7 +3,6 @@ package rotation
 import (
 	"context"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/hizo/hizo/api/apierror"
@@ -41,31 +40,19 @@ func (s *Service) DryRun(ctx context.Context, req *hizov1.RotationRequest) (*hiz
 		})
 }
 
-// maxDestinationsText is the maximum length of the list of servers in an audit record, in bytes.
-const maxDestinationsText = 512
-
 // DryRunSettings checks settings without storing them. It sends credentials to servers of the
 // caller's choice, so it is authorized, validated and audited like Set.
 func (s *Service) DryRunSettings(
 	ctx context.Context, req *hizov1.SetRotationRequest,
 ) (*hizov1.DryRunRotationResponse, error) {
-	const detail = "dry run: nothing is stored"
-	var (
-		r    fsm.Rotation
-		call *gate.Call
-	)
-	call, err := s.settingsCall(ctx, req, func(set *fsm.RotationSet) fsm.Body {
+	var r fsm.Rotation
+	call, err := s.settingsCall(ctx, req, "dry run: nothing is stored", func(set *fsm.RotationSet) fsm.Body {
 		r = set.Rotation
-		// The settings are not stored, so only the audit record can say where the credentials went.
-		if to := s.engine.Destinations(r.Target, r.Options.Map()); len(to) > 0 {
-			call.Detail = detail + "; contacts " + request.Truncate(strings.Join(to, ", "), maxDestinationsText)
-		}
 		return nil
 	})
 	if err != nil {
 		return nil, err
 	}
-	call.Detail = detail
 	return gate.Read(ctx, s.gate, call, func(res *gate.Result) (*hizov1.DryRunRotationResponse, error) {
 		// The vault may have been created during the call, after the audit record had left out its name.
 		res, err := s.gate.AuditCreated(ctx, res, call)

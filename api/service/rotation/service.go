@@ -89,11 +89,12 @@ const (
 	maxGrace        = 90 * 24 * time.Hour
 	maxPollWait     = 3 * time.Second // must be shorter than the client's request timeout
 	maxTargetKind   = 64              // maximum length of the target name in an audit record, in bytes
+	maxDestinations = 512             // maximum length of the list of servers in an audit record, in bytes
 )
 
 // Set creates or updates the rotation of a secret.
 func (s *Service) Set(ctx context.Context, req *hizov1.SetRotationRequest) (*hizov1.Rotation, error) {
-	call, err := s.settingsCall(ctx, req, func(set *fsm.RotationSet) fsm.Body { return set })
+	call, err := s.settingsCall(ctx, req, "", func(set *fsm.RotationSet) fsm.Body { return set })
 	if err != nil {
 		return nil, err
 	}
@@ -107,8 +108,10 @@ func (s *Service) Set(ctx context.Context, req *hizov1.SetRotationRequest) (*hiz
 
 // settingsCall returns a call that authorizes and validates the settings in req. If they are
 // accepted, it passes the command that would store them to `accept`, and commits what that returns.
+// The audit record has `detail` or else the schedule, and the servers that get credentials, which the
+// state does not keep.
 func (s *Service) settingsCall(
-	ctx context.Context, req *hizov1.SetRotationRequest, accept func(*fsm.RotationSet) fsm.Body,
+	ctx context.Context, req *hizov1.SetRotationRequest, detail string, accept func(*fsm.RotationSet) fsm.Body,
 ) (*gate.Call, error) {
 	t, err := request.OnSecret(policy.RotationSet, req.GetVault(), req.GetPath())
 	if err != nil {
@@ -125,26 +128,34 @@ func (s *Service) settingsCall(
 		settings *hizov1.SetRotationRequest // req, completed with the stored settings
 		base     []byte                     // MAC of those stored settings
 	)
-	return &gate.Call{
-		Prepare: func(a *gate.Attempt) (err error) {
-			settings, base = req, nil
-			// Stored settings must not influence what an unauthorized caller is told.
-			if len(req.GetUpdateMask()) > 0 && s.gate.Allows(a, t) {
-				if settings, base, err = withStored(a, req); err != nil {
-					return err
-				}
+	call := &gate.Call{}
+	call.Prepare = func(a *gate.Attempt) (err error) {
+		settings, base, call.Detail = req, nil, detail
+		// Stored settings must not influence what an unauthorized caller is told.
+		if len(req.GetUpdateMask()) > 0 && s.gate.Allows(a, t) {
+			if settings, base, err = withStored(a, req); err != nil {
+				return err
 			}
-			a.Subjects, err = setSubjects(t, settings)
-			return err
-		},
-		Body: func(a *gate.Attempt) (fsm.Body, error) {
-			r, err := s.buildRotation(ctx, a, settings)
-			if err != nil {
-				return nil, err
-			}
-			return accept(&fsm.RotationSet{Rotation: *r, Base: base}), nil
-		},
-	}, nil
+		}
+		a.Subjects, err = setSubjects(t, settings)
+		return err
+	}
+	call.Body = func(a *gate.Attempt) (fsm.Body, error) {
+		r, err := s.buildRotation(ctx, a, settings)
+		if err != nil {
+			return nil, err
+		}
+		if detail == "" {
+			call.Detail = fmt.Sprintf("%s, grace %s", schedule.Spec{
+				Every: time.Duration(r.Every) * time.Millisecond, Cron: r.Cron, Zone: r.Zone, Window: r.Window,
+			}, time.Duration(r.Grace)*time.Millisecond)
+		}
+		if to := s.engine.Destinations(r.Target, r.Options.Map()); len(to) > 0 {
+			call.Detail += "; contacts " + request.Truncate(strings.Join(to, ", "), maxDestinations)
+		}
+		return accept(&fsm.RotationSet{Rotation: *r, Base: base}), nil
+	}
+	return call, nil
 }
 
 // buildRotation checks complete settings for an authorized caller, and returns them with their MAC.
@@ -240,19 +251,18 @@ func (s *Service) checkTotalSize(store *fsm.Store, r *fsm.Rotation) error {
 
 // parseRotation validates a request, and fills in the default options.
 func (s *Service) parseRotation(ctx context.Context, req *hizov1.SetRotationRequest) (*parsedRotation, error) {
-	fail := func(err error) (*parsedRotation, error) { return nil, err }
 	if req.GetEverySeconds() < 0 || req.GetEverySeconds() > int64(schedule.MaxEvery/time.Second) {
-		return fail(apierror.Invalid("every", "an interval is from %v to %v", schedule.MinEvery, schedule.MaxEvery))
+		return nil, apierror.Invalid("every", "an interval is from %v to %v", schedule.MinEvery, schedule.MaxEvery)
 	}
 	grace, deadline := req.GetGraceSeconds(), req.GetDeadlineSeconds()
 	switch most := int64(maxGrace / time.Second); {
 	case grace < 0 || grace > most:
-		return fail(apierror.Invalid("grace", "a grace period is from 0 to %v", maxGrace))
+		return nil, apierror.Invalid("grace", "a grace period is from 0 to %v", maxGrace)
 	case deadline < 0 || deadline > most:
-		return fail(apierror.Invalid("deadline", "a deadline is at most %v", maxGrace))
+		return nil, apierror.Invalid("deadline", "a deadline is at most %v", maxGrace)
 	case deadline != 0 && !req.GetWaitForConsumers():
-		return fail(apierror.Invalid("deadline",
-			"a deadline needs --wait-for-consumers: without it, the old value is revoked after the grace period"))
+		return nil, apierror.Invalid("deadline",
+			"a deadline needs --wait-for-consumers: without it, the old value is revoked after the grace period")
 	}
 	if req.GetWaitForConsumers() {
 		deadline = max(cmp.Or(deadline, int64(defaultDeadline/time.Second)), grace)
@@ -262,10 +272,10 @@ func (s *Service) parseRotation(ctx context.Context, req *hizov1.SetRotationRequ
 		Window: req.GetWindow(),
 	})
 	if err != nil {
-		return fail(apierror.Invalid("schedule", "%v", err))
+		return nil, apierror.Invalid("schedule", "%v", err)
 	}
 	if len(req.GetOptions()) > fsm.MaxRotationOptions {
-		return fail(apierror.Invalid("options", "at most %d options", fsm.MaxRotationOptions))
+		return nil, apierror.Invalid("options", "at most %d options", fsm.MaxRotationOptions)
 	}
 	r := fsm.Rotation{
 		Vault: req.GetVault(), Path: req.GetPath(), Target: req.GetTarget(), Every: req.GetEverySeconds() * 1000,
@@ -278,26 +288,26 @@ func (s *Service) parseRotation(ctx context.Context, req *hizov1.SetRotationRequ
 		value := req.GetOptions()[option]
 		switch option {
 		case "password", "secret", "token", "private_key":
-			return fail(apierror.Invalid("options",
-				"options are stored in the clear, so they must not contain secrets: put %s into a secret and give admin=VAULT/PATH", option))
+			return nil, apierror.Invalid("options",
+				"options are stored in the clear, so they must not contain secrets: put %s into a secret and give admin=VAULT/PATH", option)
 		}
 		if _, err := name.Field(option); err != nil || len(value) > fsm.MaxRotationOption {
-			return fail(apierror.Invalid("options", "%q is not an option, or its value has more than %d bytes", option,
-				fsm.MaxRotationOption))
+			return nil, apierror.Invalid("options", "%q is not an option, or its value has more than %d bytes", option,
+				fsm.MaxRotationOption)
 		}
 		r.Options = append(r.Options, fsm.TargetOption{Name: option, Value: value})
 	}
 	options, err := s.engine.Complete(ctx, s.node, r)
 	if _, ok := errors.AsType[*rotation.Error](err); err != nil && !ok {
-		return fail(err)
+		return nil, err
 	}
 	if err == nil {
 		err = s.engine.Check(req.GetTarget(), options)
 	}
 	if e, ok := errors.AsType[*rotation.Error](err); ok {
-		return fail(apierror.Invalid("options", "%s: %s", e.Kind, e.Message))
+		return nil, apierror.Invalid("options", "%s: %s", e.Kind, e.Message)
 	} else if err != nil {
-		return fail(apierror.Invalid("options", "%s: %v", req.GetTarget(), err))
+		return nil, apierror.Invalid("options", "%s: %v", req.GetTarget(), err)
 	}
 	r.Options = fsm.NewTargetOptions(options)
 	if r.OneValue = s.engine.HoldsOneValue(r); r.OneValue && !r.RevokeIssued {

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"math"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/hizo/hizo/api/apierror"
@@ -318,10 +319,7 @@ func (in *injection) buildResponse(res *gate.Result) (*hizov1.InjectResponse, er
 		declared = append(declared, &hizov1.InjectResponse_Variable{Name: v.Name, Source: v.Reference})
 	}
 	slices.SortFunc(declared, func(a, b *hizov1.InjectResponse_Variable) int {
-		if a.Name < b.Name {
-			return -1
-		}
-		return 1 // names are unique, so they never compare equal
+		return strings.Compare(a.Name, b.Name)
 	})
 	out.Variables = append(out.Variables, declared...)
 	return out, nil

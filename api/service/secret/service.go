@@ -4,6 +4,7 @@ package secret
 
 import (
 	"context"
+	"fmt"
 	"slices"
 
 	"google.golang.org/protobuf/proto"
@@ -395,6 +396,9 @@ func (s *Service) changeVersions(
 		}
 	}
 	versions := req.GetVersions()
+	if len(versions) > 0 {
+		t.Detail = fmt.Sprint("versions ", versions)
+	}
 	res, err := s.change(ctx, &gate.Call{Subjects: []gate.Subject{t}, Mutation: req},
 		func(a *gate.Attempt, _ guard) (fsm.Body, error) {
 			if req.GetLenient() && len(req.GetVersions()) > 0 {

@@ -65,12 +65,8 @@ func (s *Service) validateSink(in *hizov1.Sink, credential secret.Bytes) (fsm.Si
 		Private: in.GetPrivate(),
 		Archive: in.GetArchive(), LockFor: in.GetLockForSeconds() * 1000, From: in.GetFrom(),
 	}
-	size := 0
-	for _, o := range out.Options {
-		size += len(o.Name) + len(o.Value)
-	}
 	switch {
-	case len(out.Options) > maxSinkOptions || size > maxSinkBytes:
+	case len(out.Options) > maxSinkOptions || out.Options.Size() > maxSinkBytes:
 		return out, apierror.Invalid("options", "a sink has at most %d options of %d bytes together",
 			maxSinkOptions, maxSinkBytes)
 	case len(credential.Reveal()) > maxSinkBytes:

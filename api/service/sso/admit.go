@@ -9,7 +9,6 @@ import (
 
 	"github.com/hizo/hizo/api/apierror"
 	"github.com/hizo/hizo/api/auth/issuer"
-	"github.com/hizo/hizo/api/internal/request"
 	"github.com/hizo/hizo/api/name"
 	"github.com/hizo/hizo/crypto/aad"
 	"github.com/hizo/hizo/fsm"
@@ -63,9 +62,4 @@ func newUserName(issuerURL string, a *issuer.Account) string {
 	}
 	hash := sha256.Sum256(aad.Tuple("hizo/sso/user/v1", []byte(issuerURL), []byte(a.Subject)))
 	return fmt.Sprintf("%s-%x", prefix, hash[:4])
-}
-
-// describeGroups formats groups for an audit record. It truncates a long list.
-func describeGroups(groups []string) string {
-	return request.Truncate(fmt.Sprintf("%q", groups), 2<<10)
 }

@@ -255,7 +255,7 @@ func (c *ssoCall) logIn(ctx context.Context, p *sso.Person, ttl time.Duration) (
 		l.Claims["bound_by_link"] = hex.EncodeToString(p.Link[:8])
 	}
 	if len(p.Groups) > 0 {
-		l.Claims["claim.groups"] = describeGroups(p.Groups)
+		l.Claims["claim.groups"] = request.Truncate(fmt.Sprintf("%q", p.Groups), 2<<10)
 	}
 	var account fsm.SSOAccount
 	l.Verify = func(_ context.Context, a *gate.Attempt) (_ bool, err error) {

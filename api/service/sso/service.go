@@ -127,7 +127,7 @@ func (s *Service) PutProvider(ctx context.Context, req *hizov1.PutProviderReques
 		detail += fmt.Sprintf(", CA sha256:%x", sha256.Sum256(p.CA))
 	}
 	if p.GroupsClaim != "" {
-		detail += fmt.Sprintf(", groups claim %.256q, admits %s", p.GroupsClaim, describeGroups(p.Admit))
+		detail += fmt.Sprintf(", groups claim %.256q, admits %q", p.GroupsClaim, p.Admit)
 	}
 	_, err := s.gate.Do(ctx, &gate.Call{
 		Mutation: req, Subjects: onSSO(policy.IssuerPut), Detail: detail,

@@ -103,10 +103,6 @@ func parseUpstream(req *hizov1.PutUpstreamRequest) (fsm.Upstream, error) {
 	if req.GetLeaseRole() != "" && err == nil {
 		role, err = name.ParseLeaseRole(req.GetLeaseRole())
 	}
-	size := 0
-	for _, o := range u.Options {
-		size += len(o.Name) + len(o.Value)
-	}
 	switch u.Secret, u.LeaseRole = secret.Path, role.Role; {
 	case err != nil:
 		return u, err
@@ -117,7 +113,7 @@ func parseUpstream(req *hizov1.PutUpstreamRequest) (fsm.Upstream, error) {
 	case cmp.Or(secret.Vault, u.Vault) != u.Vault || cmp.Or(role.Vault, u.Vault) != u.Vault:
 		return u, apierror.Invalid("secret",
 			"an upstream is in the same vault as its secret and its lease role: put it there")
-	case len(u.Options) > fsm.MaxUpstreamOptions || size > maxUpstreamOptions:
+	case len(u.Options) > fsm.MaxUpstreamOptions || u.Options.Size() > maxUpstreamOptions:
 		return u, apierror.Invalid("options", "an upstream has at most %d options of %d bytes together",
 			fsm.MaxUpstreamOptions, maxUpstreamOptions)
 	}

@@ -59,7 +59,9 @@ func (s *Service) Delegate(ctx context.Context, req *hizov1.DelegateRequest) (*h
 		if !delegated {
 			out.Warnings = append(out.Warnings, loginWarning(a.Store, vault)...)
 		}
-		call.Detail = fmt.Sprintf("quota %d%%, allow %s", d.Quota, request.Truncate(fmt.Sprint(d.Allow), fsm.MaxName))
+		// Record the change in full. The size limit of the request bounds it.
+		call.Detail = fmt.Sprintf("quota %d%%, allow %s, disallow %s", d.Quota,
+			without(d.Allow, before.Entries), without(before.Entries, d.Allow))
 		d.MAC, err = a.MAC(d)
 		return &d, err
 	}
@@ -89,12 +91,17 @@ func editAllowlist(list []string, req *hizov1.DelegateRequest) ([]string, error)
 			return nil, apierror.NotFound("the allowlist has no entry %q: see `hizo vault list`", entry)
 		}
 	}
-	list = slices.DeleteFunc(slices.Concat(list, add), func(entry string) bool { return slices.Contains(remove, entry) })
+	list = without(slices.Concat(list, add), remove)
 	slices.Sort(list)
 	if list = slices.Compact(list); len(list) > fsm.MaxAllowed {
 		return nil, apierror.Invalid("allow", "an allowlist has at most %d entries: name networks instead of hosts", fsm.MaxAllowed)
 	}
 	return list, nil
+}
+
+// without returns the entries of `list` that are not in `other`.
+func without(list, other []string) []string {
+	return slices.DeleteFunc(slices.Clone(list), func(entry string) bool { return slices.Contains(other, entry) })
 }
 
 // parseEntries returns the canonical forms of the allowlist entries in a field of a request.

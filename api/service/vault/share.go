@@ -19,6 +19,9 @@ func (s *Service) AddShare(ctx context.Context, req *hizov1.ShareRequest) (*hizo
 		if err := checkShare(a, n); err != nil {
 			return nil, err
 		}
+		if _, ok := a.Store.Share(n); ok && !a.IsRetry() {
+			return nil, apierror.Newf(hizov1.ReasonExists, "%s is already shared with %s", grant.SharedResource(n), n.With)
+		}
 		share := fsm.Share{ShareName: n, By: a.Caller.Name}
 		share.MAC, err = a.MAC(share)
 		return &share, err

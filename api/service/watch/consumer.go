@@ -293,6 +293,7 @@ func (s *Service) recordHeartbeats(ctx context.Context) {
 	}
 }
 
+// FlushHeartbeats commits the queued heartbeats. It logs a failure.
 func (s *Service) FlushHeartbeats(ctx context.Context) {
 	for {
 		seen := s.heartbeats.take()

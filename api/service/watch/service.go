@@ -324,17 +324,10 @@ func (k *watch) begin(ctx context.Context, cursor string) error {
 	}
 	wait, cancel := context.WithTimeout(ctx, watchCheckInterval)
 	defer cancel()
-	for {
-		changed := k.result.Store.Changed()
-		if k.result.Store.Position().Index >= at.Index {
-			return nil
-		}
-		select {
-		case <-changed:
-		case <-wait.Done():
-			return apierror.New(hizov1.ReasonBehind)
-		}
+	if k.result.Store.WaitApplied(wait, at.Index) != nil {
+		return apierror.New(hizov1.ReasonBehind)
 	}
+	return nil
 }
 
 // run sends events until the stream fails or is closed.

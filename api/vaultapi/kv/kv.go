@@ -1,5 +1,5 @@
 // Package kv translates the requests of Vault's key/value secrets engine into calls to
-// SecretService. The server uses it for all such requests, and the agent for writes.
+// SecretService. The server uses it for all such requests, and the agent for writes and lists.
 package kv
 
 import (
@@ -207,12 +207,22 @@ func (h Handler) versions(ctx context.Context, vault, path string) (*hizov1.Vers
 }
 
 func (h Handler) list(ctx context.Context, r target) (*wire.Response, error) {
-	prefix, after := strings.TrimPrefix(r.path+"/", "/"), ""
-	var paths []string // paths of secrets, and of folders with a trailing slash
+	paths, err := Children(ctx, h.Secrets, r.vault, r.path)
+	if err != nil {
+		return nil, bare404(err)
+	}
+	return wire.Keys(r.path, paths)
+}
+
+// Children returns the full paths of the secrets in a folder, and of its subfolders with a trailing
+// slash. The folder "" is the whole vault. Children returns the errors of the List RPC unchanged, and
+// a *wire.Error for more than 100,000 paths or 2 MiB.
+func Children(ctx context.Context, secrets hizov1.SecretServiceClient, vault, folder string) (paths []string, _ error) {
+	prefix, after := strings.TrimPrefix(folder+"/", "/"), ""
 	for size := 0; len(paths) <= maxKeys && size <= maxKeyBytes; {
-		page, err := h.Secrets.List(ctx, &hizov1.ListSecretsRequest{Vault: r.vault, Prefix: prefix, After: after})
+		page, err := secrets.List(ctx, &hizov1.ListSecretsRequest{Vault: vault, Prefix: prefix, After: after})
 		if err != nil {
-			return nil, bare404(err)
+			return nil, err
 		}
 		for _, item := range page.GetItems() {
 			after = item.GetPath()
@@ -222,7 +232,7 @@ func (h Handler) list(ctx context.Context, r target) (*wire.Response, error) {
 			}
 		}
 		if !page.GetMore() {
-			return wire.Keys(r.path, paths)
+			return paths, nil
 		}
 		if last := paths[len(paths)-1]; last != after && len(last)+utf8.UTFMax <= name.MaxPath {
 			// the page ended inside a subfolder, so start the next page after that subfolder

@@ -87,10 +87,7 @@ func createSecret(ctx context.Context, c *testbed.Cluster) error {
 	if _, err := c.Admin.Vaults().CreateVault(ctx, &hizov1.CreateVaultRequest{Name: "ml"}); err != nil {
 		return err
 	}
-	_, err := c.Admin.Secrets().Put(ctx, &hizov1.PutRequest{
-		Vault: "ml", Path: "db", Fields: map[string][]byte{"password": make([]byte, 32)},
-	})
-	return err
+	return testbed.Put(ctx, c.Admin, "ml", "db", "password", make([]byte, 32))
 }
 
 func table(ctx context.Context, c *testbed.Cluster, o options) error {

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"slices"
 	"sync"
 	"time"
@@ -76,8 +77,8 @@ func measureAttack(ctx context.Context, c *testbed.Cluster, r role, rounds int) 
 		kib, err := n.Proc("status", "VmHWM")
 		memory, failures = max(memory, kib<<10), append(failures, err)
 	}
-	median, slower := harness.Quantile(kept,
-		0.5), float64(harness.Quantile(times[1], 0.99))/float64(harness.Quantile(times[0], 0.99))
+	median := harness.Quantile(kept, 0.5)
+	slower := float64(harness.Quantile(times[1], 0.99)) / float64(harness.Quantile(times[0], 0.99))
 	fmt.Printf("| %s | %s | %.0f | %.0f %% | %.0f %% | %.1f× | %.0f %%, %.0f %% | %.1f s | %.1f s | %d MiB |\n",
 		r.Origin, r.Attack,
 		harness.Quantile(usual, 0.5), 100*median, 100*slices.Min(kept), slower, 100*shares[0], 100*shares[1],
@@ -183,7 +184,7 @@ func growth(ctx context.Context, c *testbed.Cluster, d time.Duration) error {
 	if err != nil {
 		return err
 	}
-	size, err := c.ExportSize(ctx, from)
+	size, err := testbed.Export(ctx, c.Admin, from, io.Discard)
 	if err != nil {
 		return err
 	}

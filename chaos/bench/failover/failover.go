@@ -148,10 +148,8 @@ func runTrial(
 	if err := c.AwaitHealthy(ctx); err != nil {
 		return 0, 0, err
 	}
-	select {
-	case <-ctx.Done():
+	if !testbed.Sleep(ctx, settleTime) {
 		return 0, 0, ctx.Err()
-	case <-time.After(settleTime):
 	}
 	leader, err := c.AwaitLeader(ctx)
 	if err != nil {

@@ -9,6 +9,7 @@ import (
 
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/chaos/bench/internal/harness"
+	"github.com/hizo/hizo/chaos/testbed"
 )
 
 // call is a function that sends the i-th request of a measurement.
@@ -17,10 +18,7 @@ type call func(ctx context.Context, i int) error
 func path(i int) string { return fmt.Sprintf("models/%05d", i%secrets) }
 
 func (b *bench) put(ctx context.Context, i int) error {
-	_, err := b.Admin.Secrets().Put(ctx, &hizov1.PutRequest{
-		Vault: "ml", Path: path(i), Fields: map[string][]byte{"password": make([]byte, 32)},
-	})
-	return err
+	return testbed.Put(ctx, b.Admin, "ml", path(i), "password", make([]byte, 32))
 }
 
 func (b *bench) reveal(ctx context.Context, i int) error {
@@ -59,7 +57,7 @@ func (b *bench) round(ctx context.Context, c *costs, n, concurrency int, do call
 		return err
 	}
 	follower := b.Nodes[leader.Number%len(b.Nodes)]
-	callDuring, err5 := follower.CPUTime()
+	followed, err5 := follower.CPUTime()
 	spent, err1 := leader.CPUTime()
 	read, err2 := leader.Proc("io", "rchar")
 	begun := time.Now()
@@ -67,8 +65,8 @@ func (b *bench) round(ctx context.Context, c *costs, n, concurrency int, do call
 	c.perSecond = append(c.perSecond, float64(n)/time.Since(begun).Seconds())
 	spentAfter, err3 := leader.CPUTime()
 	readAfter, err4 := leader.Proc("io", "rchar")
-	besideAfter, err6 := follower.CPUTime()
-	c.relative = append(c.relative, float64(spentAfter-spent)/float64(besideAfter-callDuring))
+	followedAfter, err6 := follower.CPUTime()
+	c.relative = append(c.relative, float64(spentAfter-spent)/float64(followedAfter-followed))
 	c.micros = append(c.micros, float64((spentAfter-spent).Microseconds())/float64(n))
 	c.kib = append(c.kib, float64(readAfter-read)/1024/float64(n))
 	return errors.Join(err, err1, err2, err3, err4, err5, err6)

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"slices"
 	"syscall"
 	"time"
@@ -123,7 +124,7 @@ func (b *bench) audit(ctx context.Context) error {
 	// Measure only the RPC that `hizo audit verify --state` makes. Running the command itself would
 	// take minutes, because it would first have to verify the whole log.
 	verify := func(ctx context.Context, _ int) error {
-		_, err := b.ExportSize(ctx, verified)
+		_, err := testbed.Export(ctx, b.Admin, verified, io.Discard)
 		return err
 	}
 	return errors.Join(b.cost(ctx, "verify 1,000 new records", 1, 1, verify), b.cost(ctx, "prove", 50, 1, prove),
@@ -258,6 +259,5 @@ func (b *bench) putPolicies(ctx context.Context, n, names int) (float64, error) 
 	if err != nil {
 		return 0, err
 	}
-	kib, err := leader.Proc("status", "RssAnon")
-	return float64(kib<<10) / 1e6, err
+	return testbed.MemoryMB(leader.PID(), "RssAnon")
 }

@@ -86,10 +86,7 @@ func Run(ctx context.Context, args []string) (err error) {
 }
 
 func put(ctx context.Context, c *client.Client, i int) error {
-	_, err := c.Secrets().Put(ctx, &hizov1.PutRequest{
-		Vault: "bench", Path: fmt.Sprint("s", i), Fields: map[string][]byte{"value": make([]byte, 128)},
-	})
-	return err
+	return testbed.Put(ctx, c, "bench", fmt.Sprint("s", i), "value", make([]byte, 128))
 }
 
 // send sends request number i, and reports whether it succeeded. One in eleven is a write.

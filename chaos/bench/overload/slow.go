@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
 	"time"
@@ -23,13 +22,13 @@ const largestValue = 512<<10 - len("f")
 // cover a password login, the README's quick start, writing and reading the largest possible
 // secret, and both status commands. $V is a new vault name.
 var commands = []string{
-	`hizo login --user admin --password-stdin <"$WORK/password"`,
+	`hizo login --user admin --password-stdin <"$HOME/password"`,
 	`hizo secret import $V/app .env`,
 	`hizo pipeline allow $V/app user/admin`,
 	`hizo run --pipeline $V/app -- python3 train.py`,
-	`hizo secret put $V/large f=@"$WORK/large"`,
-	`hizo secret get $V/large --field f --out "$WORK/$V" && cmp "$WORK/$V" "$WORK/large"`,
-	`hizo user create $V --password-stdin <"$WORK/password"`,
+	`hizo secret put $V/large f=@"$HOME/large"`,
+	`hizo secret get $V/large --field f --out "$HOME/$V" && cmp "$HOME/$V" "$HOME/large"`,
+	`hizo user create $V --password-stdin <"$HOME/password"`,
 	`hizo cluster status`,
 	`hizo status`,
 }
@@ -39,7 +38,7 @@ var commands = []string{
 func RunSlow(ctx context.Context, args []string) (err error) {
 	cfg := testbed.Config{Nodes: 3, HSM: "softhsm"}
 	flags := harness.NewFlags("slow", &cfg)
-	hizo := flags.String("hizo", "bin/hizo", "path of hizo")
+	flags.StringVar(&cfg.Hizo, "hizo", "bin/hizo", "path of hizo")
 	cpu := flags.Duration("cpu", 5*time.Millisecond, "how long the nodes run in every 100 ms")
 	kbit := flags.Int("kbit", 256, "bandwidth of the slow link, in kbit/s")
 	flags.BoolVar(&cfg.Splice, "splice", true, "make followers forward connections to the leader")
@@ -52,7 +51,7 @@ func RunSlow(ctx context.Context, args []string) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, c.Close()) }()
-	env, err := newEnvironment(c, *hizo)
+	cli, err := newCLI(c)
 	if err != nil {
 		return err
 	}
@@ -60,39 +59,33 @@ func RunSlow(ctx context.Context, args []string) (err error) {
 	for i, how := range []string{"at the same moments", "at different moments"} {
 		fmt.Printf("\nThe nodes run for %v of every 100 ms, %s:\n", *cpu, how)
 		stop := testbed.Throttle(c.Nodes, *cpu, i == 0)
-		errs = append(errs, runCommands(ctx, nil, append(env, fmt.Sprint("V=cpu", i))))
+		errs = append(errs, runCommands(ctx, cli, fmt.Sprint("cpu", i)))
 		stop()
 	}
 	fmt.Printf("\nThe client has a link of %d kbit/s:\n", *kbit)
-	prefix, _, err := testbed.NewSlowClient(*kbit)
-	if err != nil {
+	if cli.Prefix, _, err = testbed.NewSlowClient(*kbit); err != nil {
 		return err
 	}
-	errs = append(errs, runCommands(ctx, prefix, append(env, "V=link")))
+	errs = append(errs, runCommands(ctx, cli, "link"))
 	fmt.Printf("\nA follower has a link of %d kbit/s:\n", *kbit)
 	return errors.Join(append(errs, replicateLargest(ctx, c, *kbit))...)
 }
 
-// newEnvironment writes the files that the commands need, and returns their environment.
-func newEnvironment(c *testbed.Cluster, hizo string) ([]string, error) {
-	bin, err := filepath.Abs(filepath.Dir(hizo))
-	for name, content := range map[string]string{
-		"ca.pem": string(c.CA), "password": c.Password,
-		"large": strings.Repeat(rand.Text(), largestValue)[:largestValue],
-	} {
-		err = errors.Join(err, os.WriteFile(filepath.Join(c.Dir, name), []byte(content), 0o600))
+// newCLI returns a CLI whose home directory has the files that the commands need.
+func newCLI(c *testbed.Cluster) (*testbed.CLI, error) {
+	cli, err := c.NewCLI("")
+	if err != nil {
+		return nil, err
 	}
-	return []string{
-		"PATH=" + bin + ":" + os.Getenv("PATH"), "WORK=" + c.Dir, "HIZO_ADDRS=" + strings.Join(c.Addrs(), ","),
-		"HIZO_CACERT=" + filepath.Join(c.Dir, "ca.pem"), "HIZO_TOKEN_FILE=" + filepath.Join(c.Dir, "token"),
-	}, err
+	large := strings.Repeat(rand.Text(), largestValue)[:largestValue]
+	return cli, errors.Join(os.WriteFile(filepath.Join(cli.Dir, "password"), []byte(c.Password), 0o600),
+		os.WriteFile(filepath.Join(cli.Dir, "large"), []byte(large), 0o600))
 }
 
-func runCommands(ctx context.Context, prefix, env []string) (err error) {
+func runCommands(ctx context.Context, cli *testbed.CLI, vault string) (err error) {
 	for _, line := range commands {
-		argv := append(prefix[:len(prefix):len(prefix)], "bash", "-o", "pipefail", "-c", line)
-		cmd := exec.CommandContext(ctx, argv[0], argv[1:]...)
-		cmd.Dir, cmd.Env = "deploy/demo/quickstart", env
+		cmd := cli.Command(ctx, "bash", "-o", "pipefail", "-c", line)
+		cmd.Dir, cmd.Env = "deploy/demo/quickstart", append(cmd.Env, "V="+vault)
 		began := time.Now()
 		out, failed := cmd.CombinedOutput()
 		fmt.Printf("%6.1f s  %s\n", time.Since(began).Seconds(), line)

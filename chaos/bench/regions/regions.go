@@ -9,8 +9,6 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
-	"os"
-	"path/filepath"
 	"slices"
 	"syscall"
 	"time"
@@ -49,7 +47,6 @@ func regionOf(addr netip.Addr) region { return min(region(addr.As4()[3]-1), regi
 
 type bench struct {
 	*testbed.Cluster
-	hizo      string
 	samples   int
 	load      time.Duration
 	workloads int // number of workloads created so far
@@ -60,7 +57,7 @@ func Run(ctx context.Context, args []string) error {
 	var b bench
 	cfg := testbed.Config{Nodes: 3, HSM: "software", SnapshotMiB: 64, WAN: true}
 	flags := harness.NewFlags("regions", &cfg)
-	flags.StringVar(&b.hizo, "hizo", "bin/hizo", "path of hizo")
+	flags.StringVar(&cfg.Hizo, "hizo", "bin/hizo", "path of hizo")
 	flags.IntVar(&b.samples, "samples", 5, "minimum number of samples for each single-client result")
 	flags.DurationVar(&b.load, "load", 2*time.Second, "duration of the measurements with 16 and 64 clients")
 	failBack := flags.Bool("return", true,
@@ -110,10 +107,7 @@ func (b *bench) run(ctx context.Context, cfg testbed.Config) (err error) {
 	return err
 }
 
-func (b *bench) path(name string) string { return filepath.Join(b.Dir, name) }
-
-// populate creates a secret that all workloads can inject, and writes the CA and token files for
-// hizo.
+// populate creates a secret that all workloads can inject.
 func (b *bench) populate(ctx context.Context) error {
 	if err := b.Admin.Close(); err != nil {
 		return err
@@ -123,15 +117,12 @@ func (b *bench) populate(ctx context.Context) error {
 		return err
 	}
 	_, vault := b.Admin.Vaults().CreateVault(ctx, &hizov1.CreateVaultRequest{Name: "ml"})
-	_, put := b.Admin.Secrets().Put(ctx, &hizov1.PutRequest{
-		Vault: "ml", Path: "db", Fields: map[string][]byte{"password": []byte("a-value")},
-	})
+	put := testbed.Put(ctx, b.Admin, "ml", "db", "password", []byte("a-value"))
 	_, policy := b.Admin.Policies().PutPolicy(ctx, &hizov1.PutPolicyRequest{
 		Name: "jobs",
 		Text: `permit (principal is Hizo::Workload, action == Hizo::Action::"inject", resource in Hizo::Vault::"ml");`,
 	})
-	return errors.Join(vault, put, policy, os.WriteFile(b.path("ca"), b.CA, 0o600),
-		os.WriteFile(b.path("token"), []byte(b.Token()), 0o600))
+	return errors.Join(vault, put, policy)
 }
 
 // failOver kills the leader and restarts it. A client in region A calls Reveal until the restarted

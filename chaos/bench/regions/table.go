@@ -6,7 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"os/exec"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -66,7 +66,7 @@ func (b *bench) row(ctx context.Context, r region) (cells []string, missed []err
 	if _, err := reveal(ctx, connected); err != nil {
 		return nil, nil, err
 	}
-	start, err := b.median(b.command(ctx, r, "token", "version"))
+	start, err := b.median(b.command(ctx, r, b.Token(), "version"))
 	if err != nil {
 		return nil, nil, err
 	}
@@ -81,7 +81,7 @@ func (b *bench) row(ctx context.Context, r region) (cells []string, missed []err
 	}{
 		{"1 client", 0, 1, 0, func() (time.Duration, error) { return reveal(ctx, connected) }},
 		{"new connection", 1, 1, 0, b.newConnection(ctx, r, b.Addrs())},
-		{"hizo secret get", 1, 1, start, b.command(ctx, r, "token", "secret", "get", "ml/db", "--field", "password")},
+		{"hizo secret get", 1, 1, start, b.command(ctx, r, b.Token(), "secret", "get", "ml/db", "--field", "password")},
 		{"hizo login", 1, 1, start, b.job(ctx, r, "login", "--workload")},
 		{"hizo run", 1, 2, start, b.job(ctx, r, "run", "--login-workload", "--env", "PW=hizo://ml/db#password",
 			"--", "true")},
@@ -145,20 +145,18 @@ func (b *bench) newConnection(ctx context.Context, r region, addrs []string) sam
 
 // command returns a function that times one run of the hizo CLI from region r. The CLI runs in the
 // network namespace of the region's node, or in the testbed's namespace for region D.
-func (b *bench) command(ctx context.Context, r region, tokenFile string, args ...string) sample {
-	args = append([]string{b.hizo}, args...)
-	if r != regionD {
-		args = append(b.Nodes[r].NetnsPrefix(), args...)
-	}
+func (b *bench) command(ctx context.Context, r region, token string, args ...string) sample {
 	return func() (time.Duration, error) {
-		cmd := exec.CommandContext(ctx, args[0], args[1:]...)
-		cmd.Env = append(os.Environ(), "HIZO_ADDRS="+strings.Join(b.Addrs(), ","), "HIZO_CACERT="+b.path("ca"),
-			"HIZO_TOKEN_FILE="+b.path(tokenFile))
-		begun := time.Now()
-		if out, err := cmd.CombinedOutput(); err != nil {
-			return 0, fmt.Errorf("%w: %s", err, out)
+		cli, err := b.NewCLI(token)
+		if err != nil {
+			return 0, err
 		}
-		return time.Since(begun), nil
+		if r != regionD {
+			cli.Prefix = b.Nodes[r].NetnsPrefix()
+		}
+		begun := time.Now()
+		_, err = cli.Run(ctx, "", args...)
+		return time.Since(begun), err
 	}
 }
 
@@ -175,12 +173,12 @@ func (b *bench) job(ctx context.Context, r region, command, workloadFlag string,
 		if err != nil {
 			return 0, err
 		}
-		if err := os.WriteFile(b.path("secret-id"), []byte(id.GetSecretId()), 0o600); err != nil {
+		file := filepath.Join(b.Dir, "secret-id")
+		if err := os.WriteFile(file, []byte(id.GetSecretId()), 0o600); err != nil {
 			return 0, err
 		}
-		return b.command(ctx, r, name, append([]string{
-			command, workloadFlag, name, "--secret-id-file", b.path("secret-id"),
-		}, args...)...)()
+		login := []string{command, workloadFlag, name, "--secret-id-file", file}
+		return b.command(ctx, r, "", append(login, args...)...)()
 	}
 }
 

@@ -42,7 +42,7 @@ func (w *bench) printRecordSize() error {
 	checkpoint := &fsm.Checkpoint{Origin: strings.Repeat("o", 40), Size: 1 << 30, Root: make([]byte, 32), Time: w.Now()}
 	checkpoint.Signatures = slices.Repeat([]fsm.Signature{{Node: "node1", Signature: make([]byte, 71)}}, 3)
 	fmt.Fprintf(w.out,
-		"\nA encrypted part has %d bytes, a read in Raft's log %d, and a checkpoint with three P-256 signatures %d.\n",
+		"\nAn encrypted part has %d bytes, a read in Raft's log %d, and a checkpoint with three P-256 signatures %d.\n",
 		len(read.Audits[0].Private), len(fsm.EncodeCommand(read)), len(fsm.EncodeBody(checkpoint)))
 	return err
 }

@@ -2,7 +2,6 @@ package soak
 
 import (
 	"context"
-	"crypto/rand"
 	"errors"
 	"fmt"
 	"io"
@@ -38,28 +37,13 @@ func newLoad(ctx context.Context, c *testbed.Cluster, redis *testbed.Redis) (l *
 	step := func(_ any, failed error) { err = errors.Join(err, failed) }
 	step(l.admin.Vaults().CreateVault(ctx, &hizov1.CreateVaultRequest{Name: vault}))
 	step(l.admin.Identities().CreateWorkload(ctx, &hizov1.CreateWorkloadRequest{Name: vault + "/job"}))
-	step(l.admin.Policies().PutPolicy(ctx, &hizov1.PutPolicyRequest{Name: "job",
-		Text: `permit (principal == Hizo::Workload::"` + vault + `/job", action == Hizo::Action::"inject", resource in Hizo::Vault::"` + vault + `");`}))
-	first := rand.Text()
-	step(redis.Do(ctx, "ACL", "SETUSER", rotated, "on", ">"+first, "+ping"))
-	for user, password := range map[string]string{"admin": redis.Password, rotated: first} {
-		step(l.admin.Secrets().Put(ctx, &hizov1.PutRequest{
-			Vault: vault, Path: user, Fields: map[string][]byte{"username": []byte(user), "password": []byte(password)},
-		}))
-	}
-	step(l.admin.Rotations().Set(ctx, &hizov1.SetRotationRequest{Vault: vault, Path: rotated, Target: "redis",
-		EverySeconds: 24 * 3600,
-		Options: map[string]string{
-			"host": testbed.RedisHost, "port": testbed.RedisPort, "tls": "disable", "admin": vault + "/admin",
-		}}))
+	step(nil, testbed.Permit(ctx, l.admin, vault+"/job", "inject", vault))
+	step(redis.SetUpRotation(ctx, l.admin, vault, rotated, rotated))
 	return l, errors.Join(err, harness.Repeat(ctx, secrets, 16, l.put))
 }
 
 func (l *load) put(ctx context.Context, i int) error {
-	_, err := l.admin.Secrets().Put(ctx, &hizov1.PutRequest{
-		Vault: vault, Path: path(i), Fields: map[string][]byte{"v": make([]byte, 256)},
-	})
-	return err
+	return testbed.Put(ctx, l.admin, vault, path(i), "v", make([]byte, 256))
 }
 
 // request sends request number i. One in four is a put, and the others are reveals.
@@ -87,10 +71,9 @@ func (l *load) job(ctx context.Context, i int) error {
 	if err != nil {
 		return err
 	}
-	clientKey := make([]byte, 32)
-	rand.Read(clientKey)
+
 	login, err := l.anonymous.Auth().LoginWorkload(ctx, &hizov1.LoginWorkloadRequest{
-		Workload: vault + "/job", SecretId: id.GetSecretId(), ClientKey: clientKey, TtlSeconds: 300,
+		Workload: vault + "/job", SecretId: id.GetSecretId(), ClientKey: testbed.ClientKey(), TtlSeconds: 300,
 	})
 	if err != nil {
 		return err
@@ -131,13 +114,7 @@ func (l *load) watch(ctx context.Context, _ int) error {
 // export reads the audit records since the last export. These reads fill the database's cache, so
 // that the soak test also exercises memory outside the Go heap.
 func (l *load) export(ctx context.Context, _ int) error {
-	stream, err := l.admin.Audit().Export(ctx, &hizov1.ExportRequest{From: l.exported.Swap(l.record.Load())})
-	for err == nil {
-		_, err = stream.Recv()
-	}
-	if errors.Is(err, io.EOF) {
-		return nil
-	}
+	_, err := testbed.Export(ctx, l.admin, l.exported.Swap(l.record.Load()), io.Discard)
 	return err
 }
 

@@ -80,8 +80,8 @@ func observe(ctx context.Context, n *testbed.Node, l *load, period time.Duration
 		// Poll for the peak memory, because the kernel's own peak (VmHWM) includes mapped files.
 		// The interval is short enough to catch the memory spike from hashing a password.
 		for tick := time.Tick(40 * time.Millisecond); wait(ctx, tick); {
-			if kib, err := n.Proc("status", "RssAnon"); err == nil {
-				memory.add(float64(kib<<10) / 1e6)
+			if mb, err := testbed.MemoryMB(n.PID(), "RssAnon"); err == nil {
+				memory.add(mb)
 			}
 		}
 	})
@@ -135,8 +135,8 @@ func (s *sample) read(n *testbed.Node) (leads bool, err error) {
 	s.runtime = (metric("go_memstats_sys_bytes") - metric("go_memstats_heap_released_bytes")) / 1e6
 	s.descriptors, s.goroutines = metric("process_open_fds"), metric("go_goroutines")
 	leads = metric("hizo_leader") == 1
-	kib, gone := n.Proc("status", "RssFile")
-	s.mapped = float64(kib<<10) / 1e6
+	mapped, gone := testbed.MemoryMB(n.PID(), "RssFile")
+	s.mapped = mapped
 	var machine syscall.Sysinfo_t
 	err = errors.Join(err, gone, syscall.Sysinfo(&machine))
 	s.busy = float64(machine.Loads[0]) / (1 << 16) / float64(runtime.NumCPU())

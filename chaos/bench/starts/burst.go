@@ -220,8 +220,8 @@ func peakMemory(pids []int, over <-chan struct{}) map[int]float64 {
 	peaks := map[int]float64{}
 	for more := true; more; more = pause(over, 50*time.Millisecond) {
 		for _, pid := range pids {
-			if kib, err := testbed.ProcValue(pid, "status", "VmRSS"); err == nil { // the process may have been killed
-				peaks[pid] = max(peaks[pid], float64(kib<<10)/1e6)
+			if mb, err := testbed.MemoryMB(pid, "VmRSS"); err == nil { // the process may have been killed
+				peaks[pid] = max(peaks[pid], mb)
 			}
 		}
 	}

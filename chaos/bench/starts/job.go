@@ -2,7 +2,6 @@ package starts
 
 import (
 	"context"
-	"crypto/rand"
 	"crypto/tls"
 	"fmt"
 	"maps"
@@ -19,6 +18,7 @@ import (
 	"github.com/hizo/hizo/api/inject"
 	"github.com/hizo/hizo/chaos/bench/internal/baseline"
 	"github.com/hizo/hizo/chaos/bench/internal/harness"
+	"github.com/hizo/hizo/chaos/testbed"
 	"github.com/hizo/hizo/crypto/hybrid"
 )
 
@@ -85,12 +85,6 @@ type hizoJob struct {
 	credential, token string
 }
 
-func newClientKey() []byte {
-	key := make([]byte, 32)
-	rand.Read(key)
-	return key
-}
-
 // Inject implements inject.Injector. It logs in and fetches the values with a single RPC.
 func (j *hizoJob) Inject(
 	ctx context.Context, req *hizov1.InjectRequest, opts ...grpc.CallOption,
@@ -98,11 +92,11 @@ func (j *hizoJob) Inject(
 	start := &hizov1.StartRequest{Inject: req, IssueToken: j.Watch}
 	if j.SecretIDs {
 		start.Login = &hizov1.StartRequest_SecretId{SecretId: &hizov1.LoginWorkloadRequest{
-			Workload: j.Workload, SecretId: j.credential, ClientKey: newClientKey(),
+			Workload: j.Workload, SecretId: j.credential, ClientKey: testbed.ClientKey(),
 		}}
 	} else {
 		start.Login = &hizov1.StartRequest_Jwt{
-			Jwt: &hizov1.LoginTokenRequest{Token: j.credential, Workload: j.Vault, ClientKey: newClientKey()},
+			Jwt: &hizov1.LoginTokenRequest{Token: j.credential, Workload: j.Vault, ClientKey: testbed.ClientKey()},
 		}
 	}
 	out, err := j.client.Secrets().Start(ctx, start, opts...)
@@ -164,7 +158,7 @@ func (j *hizoJob) startAndWatch(ctx context.Context, lost func(error)) error {
 // are separate calls. Older builds also encrypt each value individually with HPKE.
 func (j *hizoJob) startBefore(ctx context.Context) error {
 	login, err := j.client.Auth().LoginToken(ctx,
-		&hizov1.LoginTokenRequest{Token: j.credential, ClientKey: newClientKey()})
+		&hizov1.LoginTokenRequest{Token: j.credential, ClientKey: testbed.ClientKey()})
 	if err != nil {
 		return err
 	}

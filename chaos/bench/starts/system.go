@@ -111,10 +111,7 @@ func (b *bench) fillHizo(ctx context.Context, c *testbed.Cluster) error {
 func putValues(ctx context.Context, admin *client.Client, vault string, n int) error {
 	return harness.Repeat(ctx, n, 8, func(ctx context.Context, i int) error {
 		name := variable(i)
-		_, err := admin.Secrets().Put(ctx, &hizov1.PutRequest{
-			Vault: vault, Path: secretPath(name), Fields: map[string][]byte{"value": []byte(valueOf(name))},
-		})
-		return err
+		return testbed.Put(ctx, admin, vault, secretPath(name), "value", []byte(valueOf(name)))
 	})
 }
 

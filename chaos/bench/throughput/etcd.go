@@ -17,6 +17,7 @@ import (
 	"google.golang.org/protobuf/types/known/emptypb"
 
 	"github.com/hizo/hizo/chaos/bench/internal/baseline"
+	"github.com/hizo/hizo/chaos/testbed"
 	"github.com/hizo/hizo/transport/freeport"
 )
 
@@ -94,30 +95,26 @@ func startEtcd(ctx context.Context, dir string, o options) (_ *etcdCluster, err 
 
 // etcdLeader waits for an elected leader and returns its client address. Clients connect directly
 // to the leader, as in the Hizo benchmark.
-func etcdLeader(ctx context.Context, addrs []string, creds credentials.TransportCredentials) (string, error) {
+func etcdLeader(
+	ctx context.Context, addrs []string, creds credentials.TransportCredentials,
+) (found string, err error) {
 	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
 	defer cancel()
-	for {
-		for _, addr := range addrs {
-			conn, err := grpc.NewClient("passthrough:///"+addr, grpc.WithTransportCredentials(creds))
+	err = testbed.Await(ctx, "etcd has a leader", func(ctx context.Context) error {
+		for _, found = range addrs {
+			conn, err := grpc.NewClient("passthrough:///"+found, grpc.WithTransportCredentials(creds))
 			if err != nil {
-				return "", err
+				return err
 			}
-			one, stop := context.WithTimeout(ctx, time.Second)
-			st, err := callEtcd(one, conn, "Maintenance/Status")
-			stop()
+			st, _ := callEtcd(ctx, conn, "Maintenance/Status") // fails while the node is starting
 			conn.Close()
-			leader, member := st.uint(statusLeader), st.message(statusHeader).uint(headerMemberID)
-			if err == nil && leader != 0 && leader == member {
-				return addr, nil
+			if leader := st.uint(statusLeader); leader != 0 && leader == st.message(statusHeader).uint(headerMemberID) {
+				return nil
 			}
 		}
-		select {
-		case <-ctx.Done():
-			return "", fmt.Errorf("no leader: %w", ctx.Err())
-		case <-time.After(200 * time.Millisecond):
-		}
-	}
+		return errors.New("no node reports that it is the leader")
+	})
+	return found, err
 }
 
 func (e *etcdCluster) key(client, i int) []byte {

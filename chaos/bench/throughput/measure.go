@@ -48,8 +48,8 @@ func (s *system) measure(ctx context.Context, n int, d time.Duration, op operati
 	each := func(i int) time.Duration { return (after[i] - before[i]) / time.Duration(m.requests) }
 	m.client, m.leader, m.follower = each(0), each(1), (each(2)+each(3))/2
 	for _, pid := range s.pids {
-		kib, err := testbed.ProcValue(pid, "status", "RssAnon") // excludes mapped files, which the kernel can reclaim
-		m.memory, errs = max(m.memory, float64(kib<<10)/1e6), append(errs, err)
+		mb, err := testbed.MemoryMB(pid, "RssAnon") // excludes mapped files, which the kernel can reclaim
+		m.memory, errs = max(m.memory, mb), append(errs, err)
 	}
 	return m, errors.Join(errs...)
 }

@@ -17,6 +17,7 @@ import (
 	"net/http"
 	"net/url"
 	"os"
+	"regexp"
 	"strings"
 	"time"
 
@@ -158,13 +159,12 @@ func DescribeError(bucket, what string, err error) error {
 	return fmt.Errorf("%s: %s failed: %T", bucket, what, err)
 }
 
-// sanitizeCode returns an error code such as AccessDenied, or a fixed text if the code contains
-// anything but letters.
+var plainCode = regexp.MustCompile(`^[A-Za-z]{0,64}$`)
+
+// sanitizeCode returns an error code such as AccessDenied, or a fixed text for anything else.
 func sanitizeCode(code string) string {
-	for _, c := range code {
-		if (c < 'a' || c > 'z') && (c < 'A' || c > 'Z') {
-			return "an unknown error"
-		}
+	if !plainCode.MatchString(code) {
+		return "an unknown error"
 	}
 	return code
 }

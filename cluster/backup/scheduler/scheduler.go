@@ -7,9 +7,13 @@
 package scheduler
 
 import (
+	"bytes"
+	"cmp"
 	"context"
+	"crypto/sha256"
 	"errors"
 	"fmt"
+	"hash"
 	"io"
 	"log/slog"
 	"slices"
@@ -36,8 +40,8 @@ type Config struct {
 	Keep    int
 	KeepFor time.Duration
 
-	// Check reads a whole backup, and returns an error if it is not what the cluster wrote. If
-	// Check is nil, backups are not verified.
+	// Check reads a backup while it is being written, and returns an error if it is not valid. It
+	// may be nil.
 	Check   func(r io.Reader, store *fsm.Store) error
 	Version string // version of this program, written to each backup's header
 	Clock   func() time.Time
@@ -58,11 +62,17 @@ func (e *DestinationError) Error() string { return e.Err.Error() }
 
 func (e *DestinationError) Unwrap() error { return e.Err }
 
-// destinationFile wraps write errors in a DestinationError.
-type destinationFile struct{ backup.File }
+// destinationFile hashes and counts what is written, and wraps errors in a DestinationError.
+type destinationFile struct {
+	backup.File
+	sum  hash.Hash
+	size int64
+}
 
-func (p destinationFile) Write(b []byte) (int, error) {
-	n, err := p.File.Write(b)
+func (f *destinationFile) Write(b []byte) (int, error) {
+	n, err := f.File.Write(b)
+	f.sum.Write(b[:n])
+	f.size += int64(n)
 	if err != nil {
 		err = &DestinationError{err}
 	}
@@ -151,7 +161,8 @@ func (s *Scheduler) create(ctx context.Context, n *cluster.Node) (fsm.Backup, er
 	if err != nil {
 		return fsm.Backup{}, &DestinationError{err}
 	}
-	made, err := n.Backup(ctx, name, s.cfg.Version, destinationFile{file})
+	out := &destinationFile{File: file, sum: sha256.New()}
+	made, err := s.write(ctx, n, name, out)
 	if err != nil {
 		file.Abort()
 		return fsm.Backup{}, err
@@ -160,7 +171,7 @@ func (s *Scheduler) create(ctx context.Context, n *cluster.Node) (fsm.Backup, er
 		file.Abort()
 		return fsm.Backup{}, &DestinationError{fmt.Errorf("store the backup: %w", err)}
 	}
-	if err := s.verify(ctx, n, name); err != nil {
+	if err := s.readBack(ctx, name, out); err != nil {
 		// Remove the file that failed verification, so that the retention policy does not treat it
 		// as a good backup. Use a short timeout, because shutdown waits for this call and the
 		// destination may hang.
@@ -183,15 +194,39 @@ func (s *Scheduler) create(ctx context.Context, n *cluster.Node) (fsm.Backup, er
 // prefix returns the name prefix of a cluster's backups.
 func prefix(cl fsm.Cluster) string { return fmt.Sprintf("hizo-%x-", cl.ID[:4]) }
 
-func (s *Scheduler) verify(ctx context.Context, n *cluster.Node, name string) error {
+// write writes a backup to `out`, and passes a copy to Config.Check.
+func (s *Scheduler) write(ctx context.Context, n *cluster.Node, name string, out io.Writer) (fsm.Backup, error) {
 	if s.cfg.Check == nil {
-		return nil
+		return n.Backup(ctx, name, s.cfg.Version, out)
 	}
+	r, w := io.Pipe()
+	checked := make(chan error, 1)
+	go func() {
+		err := s.cfg.Check(r, n.Store())
+		_, _ = io.Copy(io.Discard, r) // Check may return early
+		checked <- err
+	}()
+	made, err := n.Backup(ctx, name, s.cfg.Version, io.MultiWriter(out, w))
+	w.CloseWithError(err)
+	if invalid := <-checked; err == nil && invalid != nil {
+		err = fmt.Errorf("the backup %s could not be verified: %w", name, invalid)
+	}
+	return made, err
+}
+
+// readBack checks that the destination returns exactly what was written. It does not parse the
+// file, because the destination could return an older backup, or one that exhausts memory.
+func (s *Scheduler) readBack(ctx context.Context, name string, written *destinationFile) error {
 	r, err := s.cfg.Destination.Open(ctx, name)
 	if err != nil {
 		return err
 	}
-	return errors.Join(s.cfg.Check(pacedReader{r, backup.Pace(ctx)}, n.Store()), r.Close())
+	sum := sha256.New()
+	_, err = io.Copy(sum, io.LimitReader(pacedReader{r, backup.Pace(ctx)}, written.size+1))
+	if err == nil && !bytes.Equal(sum.Sum(nil), written.sum.Sum(nil)) {
+		err = fmt.Errorf("%w: the destination returns other bytes than it was given", backup.ErrDamaged)
+	}
+	return errors.Join(err, r.Close())
 }
 
 // pacedReader is a reader that is throttled by backup.Pace.
@@ -210,8 +245,8 @@ func (p pacedReader) Read(b []byte) (int, error) {
 // Stored is a file in the backup destination.
 type Stored struct {
 	backup.Entry
-	Header backup.Header
-	Err    error // error from reading the file's header
+	Header backup.Header // only its numbers, Cluster and Origin
+	Err    error         // error from reading the file's header
 }
 
 // List reads the headers of all backups, newest first. It does not verify them.
@@ -226,15 +261,23 @@ func (s *Scheduler) List(ctx context.Context) ([]Stored, error) {
 			return nil, err
 		}
 		h, err := s.readHeader(ctx, e.Name)
+		// Keep little of each file, because the destination chooses their number and their content.
+		h.Name, h.Version, h.Root, h.Deal, h.Key = "", "", nil, nil, nil
+		h.Cluster, h.Origin = clip(h.Cluster, 100), clip(h.Origin, 100)
+		if err != nil {
+			err = errors.New(clip(err.Error(), 500))
+		}
 		out = append(out, Stored{Entry: e, Header: h, Err: err})
 	}
 	slices.SortFunc(out, func(a, b Stored) int {
-		if a.Header.Created != b.Header.Created {
-			return int(max(-1, min(1, b.Header.Created-a.Header.Created)))
-		}
-		return strings.Compare(b.Name, a.Name)
+		return cmp.Or(cmp.Compare(b.Header.Created, a.Header.Created), strings.Compare(b.Name, a.Name))
 	})
 	return out, nil
+}
+
+// clip returns a copy of up to `size` bytes of text.
+func clip(text string, size int) string {
+	return strings.Clone(strings.ToValidUTF8(text[:min(len(text), size)], ""))
 }
 
 func (s *Scheduler) readHeader(ctx context.Context, name string) (backup.Header, error) {

@@ -1,11 +1,14 @@
 package scheduler_test
 
 import (
+	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -189,8 +192,8 @@ func TestBrokenDestination(t *testing.T) {
 		c.Check = func(io.Reader, *fsm.Store) error { return full }
 	})
 	if _, err := k.Create(t.Context(), c.Nodes[0].Node); !errors.Is(err, full) ||
-		!strings.Contains(err.Error(), "could not be read back and verified") {
-		t.Errorf("a file that reads back otherwise: %v", err)
+		!strings.Contains(err.Error(), "could not be verified") {
+		t.Errorf("a backup that fails the check: %v", err)
 	}
 }
 
@@ -225,7 +228,7 @@ func TestFailedBackupIsTriedAgain(t *testing.T) {
 	c.Await("another try", func() bool { return k.failed() == 2 })
 }
 
-// A backup that cannot be read back and verified is deleted. Otherwise it would count as one of the
+// A backup that cannot be verified is deleted. Otherwise it would count as one of the
 // backups to keep.
 func TestUnreadableBackupIsRemoved(t *testing.T) {
 	t.Parallel()
@@ -252,5 +255,60 @@ func TestUnreadableBackupIsRemoved(t *testing.T) {
 	}
 	if list, err := dir.List(t.Context()); err != nil || len(list) != 0 {
 		t.Errorf("kept: %v, %v", list, err)
+	}
+}
+
+// replaced is a destination that returns the same file under every name.
+type replaced struct {
+	backup.Dir
+	name *string
+}
+
+func (r replaced) Open(ctx context.Context, name string) (io.ReadCloser, error) {
+	return r.Dir.Open(ctx, cmp.Or(*r.name, name))
+}
+
+// An older backup is valid too, but does not show that the destination has stored the new one. The
+// leader must not parse it either, because the destination controls its content.
+func TestReadBackMustBeWhatWasWritten(t *testing.T) {
+	t.Parallel()
+	var older string
+	var checked []uint64
+	k, dir := open(t, func(c *scheduler.Config) {
+		c.Destination = replaced{c.Destination.(backup.Dir), &older}
+		c.Check = func(r io.Reader, _ *fsm.Store) error {
+			in, err := backup.NewReader(r)
+			if err == nil {
+				checked = append(checked, in.Header().Index)
+			}
+			return err
+		}
+	})
+	c := clustertest.Start(t, clustertest.Options{Nodes: 1})
+	first, err := k.Create(t.Context(), c.Leader().Node)
+	if err != nil {
+		t.Fatal(err)
+	}
+	older = first.Name
+	if _, err := k.Create(t.Context(), c.Leader().Node); err == nil || len(checked) != 2 || checked[1] == first.Index {
+		t.Errorf("got %v after checking the backups at %v", err, checked)
+	}
+	if list, err := dir.List(t.Context()); err != nil || len(list) != 1 {
+		t.Errorf("kept: %v, %v", list, err)
+	}
+}
+
+// A destination can list over 100,000 files, and chooses their headers.
+func TestListKeepsLittleOfEachFile(t *testing.T) {
+	k, dir := open(t, nil)
+	long := strings.Repeat("a", 5000)
+	header, _ := json.Marshal(backup.Header{Cluster: long, Name: long, Origin: long, Deal: []byte(long), Created: 7})
+	path := filepath.Join(strings.TrimPrefix(dir.String(), "directory "), "a"+backup.Suffix)
+	if err := os.WriteFile(path, fmt.Appendf(nil, "hizo-backup-v2\n%s\n", header), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	list, err := k.List(t.Context())
+	if size := len(fmt.Sprint(list)); err != nil || len(list) != 1 || list[0].Header.Created != 7 || size > 1000 {
+		t.Errorf("%d files in %d bytes, %v", len(list), size, err)
 	}
 }

@@ -85,8 +85,8 @@ func (cm *Manager) Sign(ctx context.Context, cp fsm.Checkpoint) ([]byte, error) 
 	if cp.Origin != OriginOf(cl) || cp.Size == 0 || len(cp.Root) != tlog.HashSize {
 		return nil, fmt.Errorf("%w: it belongs to another cluster", replica.ErrCheckpoint)
 	}
-	if err := cm.waitForAuditSize(ctx, cp.Size); err != nil {
-		return nil, err
+	if !cm.replica.AwaitState(ctx, 2*time.Second, func() bool { return cm.store.AuditSize() >= cp.Size }) {
+		return nil, fmt.Errorf("%w: this node has not applied %d records yet", replica.ErrCheckpoint, cp.Size)
 	}
 	if d := cp.Time - cm.store.Time(); max(d, -d) > fsm.MaxClockStep.Milliseconds() {
 		return nil, fmt.Errorf("%w: its time differs too much from cluster time", replica.ErrCheckpoint)
@@ -185,22 +185,6 @@ func (cm *Manager) checkConsistency(last head, cp fsm.Checkpoint) error {
 			replica.ErrCheckpoint, err)
 	}
 	return nil
-}
-
-func (cm *Manager) waitForAuditSize(ctx context.Context, size uint64) error {
-	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
-	defer cancel()
-	for {
-		changed := cm.store.Changed()
-		if cm.store.AuditSize() >= size {
-			return nil
-		}
-		select {
-		case <-changed:
-		case <-ctx.Done():
-			return fmt.Errorf("%w: this node has not applied %d records yet", replica.ErrCheckpoint, size)
-		}
-	}
 }
 
 // RunLeaderTask creates a checkpoint every Config.CheckpointEvery while the audit log grows. It

@@ -6,6 +6,7 @@ package clock
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -122,19 +123,10 @@ func (mon *Monitor) Read(ctx context.Context, state []byte) (fsm.ClockReading, e
 // and signs the version along with the time. A leader therefore cannot save readings and replay
 // them later.
 func (mon *Monitor) ReadSigned(ctx context.Context, state []byte) (fsm.ClockReading, error) {
-	waiting, cancel := context.WithTimeout(ctx, ReadTimeout)
-	defer cancel()
-	for len(state) > 0 {
-		changed := mon.store.Changed()
-		if bytes.Equal(state, mon.store.ClockState()) {
-			break
-		}
-		select {
-		case <-changed:
-		case <-waiting.Done():
-			return fsm.ClockReading{}, fmt.Errorf("this node is at another cluster time than the leader asks for: %w",
-				waiting.Err())
-		}
+	reached := func() bool { return len(state) == 0 || bytes.Equal(state, mon.store.ClockState()) }
+	if !mon.replica.AwaitState(ctx, ReadTimeout, reached) {
+		return fsm.ClockReading{}, fmt.Errorf("this node is at another cluster time than the leader asks for: %w",
+			cmp.Or(ctx.Err(), context.DeadlineExceeded))
 	}
 	cl, ok := mon.store.Cluster()
 	if !ok {

@@ -1,6 +1,7 @@
 package keys
 
 import (
+	"cmp"
 	"crypto"
 	"crypto/ecdsa"
 	"crypto/elliptic"
@@ -11,7 +12,6 @@ import (
 	"encoding/pem"
 	"errors"
 	"fmt"
-	"math/big"
 	"net"
 	"net/url"
 	"slices"
@@ -55,32 +55,17 @@ func caKey(ring *keyring.Keyring, generation uint32) (*ecdsa.PrivateKey, error) 
 	return nil, errors.New("the CA's key: no candidate is a scalar")
 }
 
-func newSerialNumber() (*big.Int, error) {
-	limit := new(big.Int).Lsh(big.NewInt(1), 159)
-	s, err := rand.Int(rand.Reader, limit)
-	if err != nil {
-		return nil, fmt.Errorf("serial number: %w", err)
-	}
-	return s.Add(s, big.NewInt(1)), nil
-}
-
 // NewCA creates the self-signed CA certificate that clients pin, as PEM.
 func NewCA(ring *keyring.Keyring, generation uint32, cluster [16]byte, name string, now time.Time) ([]byte, error) {
 	key, err := caKey(ring, generation)
 	if err != nil {
 		return nil, err
 	}
-	number, err := newSerialNumber()
-	if err != nil {
-		return nil, err
-	}
-	if name == "" {
-		name = "hizo"
-	}
+
 	template := &x509.Certificate{
-		SerialNumber: number,
-		Subject:      pkix.Name{CommonName: name + " CA", SerialNumber: fmt.Sprintf("%x", cluster)},
-		NotBefore:    now.Add(-backdate), NotAfter: now.Add(caValidity),
+
+		Subject:   pkix.Name{CommonName: cmp.Or(name, "hizo") + " CA", SerialNumber: fmt.Sprintf("%x", cluster)},
+		NotBefore: now.Add(-backdate), NotAfter: now.Add(caValidity),
 		KeyUsage: x509.KeyUsageCertSign | x509.KeyUsageCRLSign, BasicConstraintsValid: true, IsCA: true,
 		MaxPathLenZero: true,
 	}
@@ -120,9 +105,7 @@ func signByCA(ring *keyring.Keyring, ca []byte, template *x509.Certificate, publ
 	if err != nil {
 		return nil, err
 	}
-	if template.SerialNumber, err = newSerialNumber(); err != nil {
-		return nil, err
-	}
+
 	template.BasicConstraintsValid = true
 	template.KeyUsage = x509.KeyUsageDigitalSignature
 	der, err := x509.CreateCertificate(rand.Reader, template, parent, public, key)
@@ -171,10 +154,7 @@ func (km *Manager) IssueClientCertificate(
 	if err := csr.CheckSignature(); err != nil {
 		return nil, fsm.Certificate{}, fmt.Errorf("%w: its sender does not hold the key: %w", ErrCSR, err)
 	}
-	public, err := x509.MarshalPKIXPublicKey(csr.PublicKey)
-	if err != nil {
-		return nil, fsm.Certificate{}, fmt.Errorf("%w: %w", ErrCSR, err)
-	}
+
 	cl, _ := km.store.Cluster()
 	now := km.replica.Now()
 	template := &x509.Certificate{
@@ -187,9 +167,13 @@ func (km *Manager) IssueClientCertificate(
 	if err != nil {
 		return nil, fsm.Certificate{}, err
 	}
-	key := sha256.Sum256(public)
+	issued, err := ParseCertificate(cert) // for the random serial number that crypto/x509 chose
+	if err != nil {
+		return nil, fsm.Certificate{}, err
+	}
+	key := sha256.Sum256(issued.RawSubjectPublicKeyInfo)
 	body := fsm.Certificate{
-		Principal: principal, Key: key[:], Serial: template.SerialNumber.Text(16), Expires: now.Add(ttl).UnixMilli(),
+		Principal: principal, Key: key[:], Serial: issued.SerialNumber.Text(16), Expires: now.Add(ttl).UnixMilli(),
 	}
 	if body.MAC, err = km.ComputeMAC(body); err != nil {
 		return nil, fsm.Certificate{}, err

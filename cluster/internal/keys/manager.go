@@ -77,9 +77,7 @@ func (k *unsealedKeys) Install(ring *keyring.Keyring, root keyring.Root, generat
 	if old := k.ring.Swap(ring); old != nil {
 		old.Close()
 	}
-	if k.root.Valid() {
-		k.root.Wipe()
-	}
+	k.root.Wipe()
 	k.root, k.generation = root, generation
 }
 
@@ -93,9 +91,7 @@ func (k *unsealedKeys) Seal() (was bool) {
 	if old != nil {
 		old.Close()
 	}
-	if k.root.Valid() {
-		k.root.Wipe()
-	}
+	k.root.Wipe()
 	k.root = keyring.Root{}
 	if old != nil {
 		select {

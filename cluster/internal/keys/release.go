@@ -72,25 +72,19 @@ func (km *Manager) ReleaseShare(ctx context.Context, to fsm.Member, number uint6
 // waitForDeal waits up to two seconds for a deal (a set of Shamir shares) to become current on this
 // node, which may lag behind the member that requests a share.
 func (km *Manager) waitForDeal(ctx context.Context, number uint64) (fsm.Deal, error) {
-	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
-	defer cancel()
-	for {
-		changed := km.store.Changed()
-		cl, _ := km.store.Cluster()
-		if cl.Deal == number {
-			if deal, ok := km.store.Deal(number); ok {
-				return deal, nil
-			}
-		}
-		if cl.Deal > number {
-			return fsm.Deal{}, dealReplacedError(number, cl)
-		}
-		select {
-		case <-changed:
-		case <-ctx.Done():
-			return fsm.Deal{}, fmt.Errorf("share set %d is not known here yet", number)
-		}
+	var cl fsm.Cluster
+	km.replica.AwaitState(ctx, 2*time.Second, func() bool {
+		cl, _ = km.store.Cluster()
+		return cl.Deal >= number
+	})
+	if cl.Deal > number {
+		return fsm.Deal{}, dealReplacedError(number, cl)
 	}
+	deal, ok := km.store.Deal(number)
+	if !ok || cl.Deal != number {
+		return fsm.Deal{}, fmt.Errorf("share set %d is not known here yet", number)
+	}
+	return deal, nil
 }
 
 func dealReplacedError(number uint64, cl fsm.Cluster) error {

@@ -94,15 +94,9 @@ func (km *Manager) PlanReshare(cl fsm.Cluster, members []fsm.Member) (p ReshareP
 	deal, ok := km.store.Deal(cl.Deal)
 	p.Reshare = p.threshold > 0 &&
 		(cl.Deal == 0 || !ok || deal.Threshold != p.threshold || deal.RootGeneration != cl.RootGeneration ||
-			!slices.Equal(sorted(deal.Members), p.holders))
+			!slices.Equal(slices.Sorted(slices.Values(deal.Members)), p.holders))
 	p.RotateRoot = km.rootRotationDue(cl, members, p.threshold)
 	return p
-}
-
-func sorted(ids []string) []string {
-	ids = slices.Clone(ids)
-	slices.Sort(ids)
-	return ids
 }
 
 // dealer splits the root key into new Shamir shares and distributes them to the voters. Each leader
@@ -250,7 +244,7 @@ func (d *dealer) reshare(ctx context.Context, cl fsm.Cluster, plan ResharePlan) 
 	}
 	if plan.RotateRoot {
 		renewal = newRootRotation(cl)
-		defer renewal.wipe()
+		defer renewal.root.Wipe()
 		err = wrap(renewal.root, renewal.generation)
 	} else {
 		err = d.withRoot(wrap)

@@ -126,8 +126,7 @@ func (r *rotator) commitKeyHolders(ctx context.Context) error {
 	}
 	_, err = r.term.ProposeOn(ctx, []fsm.Read{{Object: fsm.ObjCluster, Index: index}}, &body, fsm.Audit{
 		Action: "key-holders.commit", Resource: "cluster", Decision: fsm.Allowed,
-		Detail: fmt.Sprintf("key-holders=%d threshold=%d confirmed=%d", len(next.Recipients), next.Threshold,
-			next.Confirmations()),
+		Detail: fmt.Sprintf("%s confirmed=%d", next.Describe(), next.Confirmations()),
 	})
 	if err != nil {
 		return fmt.Errorf("activate the new key holder shares: %w", err)

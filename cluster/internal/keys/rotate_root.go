@@ -27,8 +27,6 @@ func newRootRotation(cl fsm.Cluster) *rootRotation {
 	return &rootRotation{root: keyring.NewRoot(), generation: cl.RootGeneration + 1}
 }
 
-func (r *rootRotation) wipe() { r.root.Wipe() }
-
 // nextRoot is the root key that this leader is about to commit.
 type nextRoot struct {
 	mu   sync.Mutex // guards root, and serializes adoptRootKey
@@ -74,7 +72,7 @@ func (km *Manager) rotationRequested(subject string) bool {
 // it. Afterwards only key holders can unseal the cluster.
 func (d *dealer) rotateRootWithoutShares(ctx context.Context, cl fsm.Cluster) error {
 	r := newRootRotation(cl)
-	defer r.wipe()
+	defer r.root.Wipe()
 	if err := d.commitRoot(ctx, cl, r, 0, nil); err != nil {
 		return fmt.Errorf("rotate the root key without new shares for nodes: %w", err)
 	}
@@ -210,9 +208,7 @@ func newestGenerations(list []fsm.WrappedKey) map[string]uint32 {
 func (x *nextRoot) set(root keyring.Root) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	if x.root.Valid() {
-		x.root.Wipe()
-	}
+	x.root.Wipe()
 	x.root = root
 }
 

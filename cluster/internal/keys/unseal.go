@@ -69,10 +69,11 @@ func (km *Manager) RunUnsealLoop() {
 			pause = 12 * maxWait // back off, because each denial adds an audit record
 		}
 		km.log.Info("not unsealed yet", "error", err)
-		if km.waitToRetryUnseal(pause, inputs) {
-			pause = min(2*pause, maxWait)
-		} else {
+		inputsChanged := func() bool { now, _ := km.currentUnsealInputs(); return now != inputs }
+		if km.replica.AwaitState(km.replica.Ctx, pause, inputsChanged) {
 			pause = first
+		} else {
+			pause = min(2*pause, maxWait)
 		}
 	}
 }
@@ -94,26 +95,6 @@ func (km *Manager) currentUnsealInputs() (unsealInputs, bool) {
 func (km *Manager) CanUnseal() bool {
 	_, possible := km.currentUnsealInputs()
 	return possible
-}
-
-// waitToRetryUnseal waits before the next unseal attempt. It returns true when the pause has
-// elapsed. It returns false early if the current unsealInputs change from the value `was`.
-func (km *Manager) waitToRetryUnseal(pause time.Duration, was unsealInputs) bool {
-	timer := time.NewTimer(pause)
-	defer timer.Stop()
-	for {
-		changed := km.store.Changed()
-		if now, _ := km.currentUnsealInputs(); now != was {
-			return false
-		}
-		select {
-		case <-timer.C:
-			return true
-		case <-changed:
-		case <-km.replica.Ctx.Done():
-			return false
-		}
-	}
 }
 
 // unsealByQuorum unseals this node by combining enough of the members' Shamir shares, starting with

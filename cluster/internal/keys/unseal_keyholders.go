@@ -22,10 +22,10 @@ const keyHolderShareTTL = 15 * time.Minute
 type keyHolderShares struct {
 	count atomic.Int32 // len(have), for readers that must not wait for mu
 
-	mu    limit.Mutex // guards the fields below; stays locked while the final share unseals the node
-	deal  shares.DealID
-	have  []shares.Share
-	since time.Time
+	mu     limit.Mutex // guards the fields below; stays locked while the final share unseals the node
+	deal   shares.DealID
+	have   []shares.Share
+	expiry *time.Timer // clears the shares after keyHolderShareTTL
 }
 
 func (o *keyHolderShares) clear() {
@@ -34,7 +34,18 @@ func (o *keyHolderShares) clear() {
 	o.drop()
 }
 
+// begin prepares for a share of the given set. The first share starts the time limit.
+func (o *keyHolderShares) begin(deal shares.DealID) {
+	if o.deal != deal || len(o.have) == 0 {
+		o.drop()
+		o.deal, o.expiry = deal, time.AfterFunc(keyHolderShareTTL, o.clear)
+	}
+}
+
 func (o *keyHolderShares) drop() {
+	if o.expiry != nil {
+		o.expiry.Stop()
+	}
 	WipeShares(o.have)
 	o.have = nil
 	o.count.Store(0)
@@ -131,12 +142,7 @@ func (km *Manager) SubmitShare(ctx context.Context, text string) (UnsealProgress
 	o := &km.keyHolder
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if o.deal != deal.ID || time.Since(o.since) > keyHolderShareTTL {
-		o.drop()
-	}
-	if len(o.have) == 0 {
-		o.deal, o.since = deal.ID, time.Now()
-	}
+	o.begin(deal.ID)
 	if slices.ContainsFunc(o.have, func(s shares.Share) bool { return s.Index == share.Index }) {
 		index := share.Index
 		share.Wipe()

@@ -40,3 +40,26 @@ func TestCollectSharesPassesHungMembers(t *testing.T) {
 		}
 	}
 }
+
+// The shares of an incomplete manual unseal leave memory on time, even if no further share arrives.
+func TestKeyHolderSharesExpire(t *testing.T) {
+	deal, list := testDeal(t)
+	synctest.Test(t, func(t *testing.T) {
+		var o keyHolderShares
+		for _, share := range list[:2] {
+			o.mu.Lock()
+			o.begin(deal.ID)
+			o.have = append(o.have, share)
+			o.count.Add(1)
+			o.mu.Unlock()
+			time.Sleep(keyHolderShareTTL/2 - time.Second)
+		}
+		if n := o.count.Load(); n != 2 {
+			t.Errorf("%d shares before the time limit", n)
+		}
+		time.Sleep(3 * time.Second)
+		if o.count.Load() != 0 || deal.Check(list[0]) == nil {
+			t.Error("the shares are still in memory")
+		}
+	})
+}

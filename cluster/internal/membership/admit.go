@@ -141,17 +141,11 @@ func (s *JoinServer) auditRejections(
 // transport closed because of its limits. If the commit fails, these numbers are added to the next
 // summary.
 func (s *JoinServer) RunSummaryLoop(ctx context.Context) {
-	tick := time.NewTicker(joinSummaryInterval)
-	defer tick.Stop()
+
 	pace := joinSummaries.Limiter()
 	var count uint64
 	var sources []string
-	for {
-		select {
-		case <-tick.C:
-		case <-ctx.Done():
-			return
-		}
+	for range replica.Every(ctx, joinSummaryInterval) {
 		for _, flood := range slices.Concat(s.attempts.Drain(), s.records.Drain(), []limit.Flood{
 			s.malformed.Drain(), s.manager.cfg.Transport.Limited(),
 		}) {

@@ -20,7 +20,7 @@ import (
 // req.
 func (g *AppendGuard) trimToSnapshot(req *raft.AppendEntriesRequest) *raft.AppendEntriesRequest {
 	index, term := g.snapshot()
-	if heartbeat := req.PrevLogEntry == 0 && len(req.Entries) == 0; heartbeat || req.PrevLogEntry >= index {
+	if isHeartbeat(req) || req.PrevLogEntry >= index {
 		return req
 	}
 	rest := *req

@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
 	"net"
@@ -104,21 +105,11 @@ func (cfg *Config) SetDefaults() {
 	if cfg.Clock == nil {
 		cfg.Clock = time.Now
 	}
-	if cfg.Stabilize <= 0 {
-		cfg.Stabilize = DefaultStabilize
-	}
-	if cfg.ReturnAfter <= 0 {
-		cfg.ReturnAfter = time.Minute
-	}
-	if cfg.CheckpointEvery <= 0 {
-		cfg.CheckpointEvery = 10 * time.Second
-	}
-	if cfg.SnapshotBytes <= 0 {
-		cfg.SnapshotBytes = snapshotBytes
-	}
-	if cfg.CatchUpBytes <= 0 {
-		cfg.CatchUpBytes = catchUpBytes
-	}
+	cfg.Stabilize = cmp.Or(cfg.Stabilize, DefaultStabilize)
+	cfg.ReturnAfter = cmp.Or(cfg.ReturnAfter, time.Minute)
+	cfg.CheckpointEvery = cmp.Or(cfg.CheckpointEvery, 10*time.Second)
+	cfg.SnapshotBytes = cmp.Or(cfg.SnapshotBytes, snapshotBytes)
+	cfg.CatchUpBytes = cmp.Or(cfg.CatchUpBytes, catchUpBytes)
 	if cfg.Exit == nil {
 		log := cfg.Logger
 		cfg.Exit = func(code int, why error) {

@@ -50,8 +50,7 @@ func (r *Replica) registerGauges(reg prometheus.Registerer) {
 		})
 	gauge("hizo_log_bytes_after_snapshot",
 		"Size of the log after the latest snapshot. A restart replays at most this much.", func() float64 {
-			index, _ := r.Snapshots.Newest()
-			return float64(r.Logs.BytesAfter(index))
+			return float64(r.bytesAfterSnapshot())
 		})
 	gauge("hizo_log_catch_up_bytes", "Size of the log retained for members that are catching up.", func() float64 {
 		return float64(r.CatchUp.RetainedBytes())

@@ -4,7 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"runtime"
+	"slices"
 	"sync"
 	"time"
 
@@ -201,10 +203,7 @@ func (p *Proposer) Shutdown() {
 	p.CloseWith(ErrShutdown)
 	close(p.stop)
 	p.mu.Lock()
-	flights := make([]*inflightEntry, 0, len(p.inflight))
-	for f := range p.inflight {
-		flights = append(flights, f)
-	}
+	flights := slices.Collect(maps.Keys(p.inflight))
 	p.mu.Unlock()
 	for _, f := range flights {
 		f.fail(&UnknownOutcomeError{Err: ErrShutdown})

@@ -150,11 +150,8 @@ func (r *Replica) Leader() LeaderInfo {
 	if id == "" {
 		return LeaderInfo{}
 	}
-	info := LeaderInfo{ID: string(id)}
-	if m, ok := r.Store.Member(string(id)); ok {
-		info.ClientAddr = m.ClientAddr
-	}
-	return info
+	m, _ := r.Store.Member(string(id))
+	return LeaderInfo{ID: string(id), ClientAddr: m.ClientAddr}
 }
 
 // Voters returns the sorted IDs of the voters in Raft's latest configuration.

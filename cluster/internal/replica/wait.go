@@ -72,6 +72,21 @@ func Pause(ctx context.Context, d time.Duration) bool {
 	}
 }
 
+// AwaitState waits until `holds` returns true, and calls it again after each change of the state. It
+// returns false if ctx is done or the timeout passes first.
+func (r *Replica) AwaitState(ctx context.Context, timeout time.Duration, holds func() bool) bool {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	for changed := r.Store.Changed(); !holds(); changed = r.Store.Changed() {
+		select {
+		case <-changed:
+		case <-ctx.Done():
+			return false
+		}
+	}
+	return true
+}
+
 // AwaitFuture waits for a Raft future, or until ctx is done. The context is needed because a future
 // may never resolve once Raft has shut down.
 func AwaitFuture(ctx context.Context, future raft.Future) error {

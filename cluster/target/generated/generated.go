@@ -83,7 +83,7 @@ var keyPairs = map[string]func() (private, public []byte, err error){
 		return pem.EncodeToMemory(block), ssh.MarshalAuthorizedKey(pub), nil
 	},
 	"age": func() ([]byte, []byte, error) {
-		key, err := age.GenerateX25519Identity()
+		key, err := age.GenerateX25519Identity() //nolint:staticcheck // age before 1.3 reads no hybrid keys
 		if err != nil {
 			return nil, nil, err
 		}

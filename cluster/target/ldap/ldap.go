@@ -75,7 +75,7 @@ func beginCall(a target.Attempt, name string) (*call, error) {
 	if c.dn = cmp.Or(c.New.Username, c.Old.Username, c.InitialUsername); c.dn == "" {
 		return nil, c.Permanent("the secret does not say whose password this is: put the DN into the field %s, or set option username", c.Fields.UsernameField)
 	}
-	c.caller, c.self = target.AdminLogin(a.Admin), a.Admin == nil || a.Config[target.OptionAdmin] == a.Vault+"/"+a.Path
+	c.caller, c.self = target.AdminLogin(a.Admin), a.Admin == nil || a.IsOwnAdmin()
 	switch {
 	case c.self && c.Old.IsSet() && name != "retire":
 		c.caller = c.Old
@@ -114,7 +114,7 @@ func (c *call) atPrimary(ctx context.Context, f func(s *session, old []string) e
 // verifyOld checks that the server accepts the secret's current value. It skips the check if there
 // is no current value, or if the user ran `hizo rotation run --reset`.
 func (s *session) verifyOld(ctx context.Context) error {
-	if !s.Old.IsSet() || s.Attempt.Reset {
+	if !s.MustVerifyOld() {
 		return nil
 	}
 	return target.PermanentIfRejected(s.verifyLogin(ctx, s.Old))
@@ -144,7 +144,7 @@ func (rotator) Apply(ctx context.Context, a target.Attempt) error {
 			return nil
 		// The old password must still be valid. Otherwise a delayed Apply could restore a password
 		// that a later rotation revoked.
-		case c.Old.IsSet() && !a.Reset && len(old) == 0:
+		case c.MustVerifyOld() && len(old) == 0:
 			return c.Permanent("the current value of the secret is no longer a password of %s", c.dn)
 		}
 		return s.change(ctx, []string{hashPassword(c.scheme, c.New.Password)}, nil)

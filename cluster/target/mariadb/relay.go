@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/hizo/hizo/cluster/target"
+	"github.com/hizo/hizo/transport/outbound"
 )
 
 // A relay sits between the MySQL driver and the server, and checks the server's packets before the
@@ -39,13 +40,6 @@ const (
 )
 
 var errTooLarge = errors.New("the packet or result is too large")
-
-type deadlineWriter struct{ net.Conn }
-
-func (w deadlineWriter) Write(p []byte) (int, error) {
-	_ = w.SetWriteDeadline(time.Now().Add(time.Minute)) // if this fails, so does Write
-	return w.Conn.Write(p)
-}
 
 // driverTLS returns the driver's TLS configuration, for its connection to the relay.
 func (r *relay) driverTLS() *tls.Config {
@@ -102,7 +96,7 @@ func (r *relay) run(ctx context.Context, driver, server net.Conn) error {
 	go func() {
 		// Write with a deadline. Otherwise a server that stops reading could keep the connection
 		// open after the driver has given up.
-		for copyPacket(deadlineWriter{server}, driver, nil) == nil {
+		for copyPacket(outbound.WithWriteTimeout(server, time.Minute), driver, nil) == nil {
 		}
 		_, _ = raw.Close(), pipe.Close() // ends the loop below
 	}()

@@ -163,7 +163,7 @@ func loginError(ctx context.Context, s target.Step, at server, err error, role s
 		case certificate, ctx.Err() != nil, target.IsBlocked(err):
 			return s.NetworkError(ctx, at.Address, err)
 		}
-		return markError(s.NetworkError(ctx, at.Address, err), errDown)
+		return target.Annotate(s.NetworkError(ctx, at.Address, err), errDown, "")
 	}
 	switch code := e.Code; {
 	case code == "28P01":
@@ -191,17 +191,9 @@ func loginError(ctx context.Context, s target.Step, at server, err error, role s
 	case code == "57P01", code == "57P02", code == "57P03":
 		return s.Transient(errDown, "%s is starting or stopping (SQLSTATE %s)", at, code)
 	case proven:
-		return markError(describeError(ctx, s, at.Address, err, role), errAuthenticated)
+		return target.Annotate(describeError(ctx, s, at.Address, err, role), errAuthenticated, "")
 	}
 	return describeError(ctx, s, at.Address, err, role)
-}
-
-// markError adds a sentinel error to a *target.Error.
-func markError(err, mark error) error {
-	if e, ok := errors.AsType[*target.Error](err); ok {
-		return &target.Error{Kind: e.Kind, Step: e.Step, Message: e.Message, Err: errors.Join(e.Err, mark)}
-	}
-	return err
 }
 
 // close closes the connection. No request may be pending.

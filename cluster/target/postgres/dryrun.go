@@ -35,7 +35,7 @@ func (c *call) beginPreflight(ctx context.Context) (*preflight, error) {
 	}
 	v := &preflight{call: c, next: c.LoginOf(staged).Username}
 	if admin := target.AdminLogin(c.Attempt.Admin).Username; slices.Contains(append(v.roles(), c.Accounts...), admin) &&
-		c.Attempt.Config[target.OptionAdmin] != c.Attempt.Vault+"/"+c.Attempt.Path {
+		!c.Attempt.IsOwnAdmin() {
 		return nil, c.Permanent("%s is the administrator's own account, and %s would keep the old password: rotate that secret instead", admin, c.Attempt.Config[target.OptionAdmin])
 	}
 	if v.found = c.find(ctx, c.hosts, true, "hizo check"); len(v.found.primaries) == 0 {
@@ -75,7 +75,7 @@ func (v *preflight) checks() []preflightCheck {
 		},
 		{v.checkHostRules, fmt.Sprintf("pg_hba.conf lets %s in from this node", v.next)},
 	}
-	if v.Old.IsSet() && !v.Attempt.Reset {
+	if v.MustVerifyOld() {
 		checks = append(checks, preflightCheck{
 			v.checkCurrentValue, "the current value logs in at every reachable server",
 		})

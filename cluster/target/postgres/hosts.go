@@ -277,7 +277,7 @@ func (c *call) verifyEverywhere(ctx context.Context, l target.Login) error {
 				return c.Transient(errBehind,
 					"%s does not accept the password of %s yet, and the primary does: its replay is behind, or it follows no primary", c.servers()[i], l.Username)
 			case errors.Is(err, errPooler):
-				return markError(err, errBehind)
+				return target.Annotate(err, errBehind, "")
 			default:
 				return err
 			}

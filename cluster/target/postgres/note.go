@@ -165,7 +165,7 @@ func (c *call) change(
 		}
 		if err = s.exec(ctx, statements); sqlState(err) == "42501" &&
 			(found.compareAttempt(c.Attempt.ID) != 0 || found.mark != markApplied) {
-			return target.MarkUnchanged(describeError(ctx, c.Step, s.server.Address, err, role))
+			return target.Annotate(describeError(ctx, c.Step, s.server.Address, err, role), target.ErrUnchanged, "")
 		}
 		return err
 	})

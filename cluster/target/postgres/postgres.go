@@ -145,7 +145,7 @@ func (rotator) Apply(ctx context.Context, a target.Attempt) error {
 		// The update of PgBouncer failed, so it may still have the old password. In single-role
 		// mode, that password no longer works. Mark the error as permanent, so that the rollback
 		// starts immediately.
-		return markError(err, target.ErrPermanent)
+		return target.Annotate(err, target.ErrPermanent, "")
 	}
 	return err
 }

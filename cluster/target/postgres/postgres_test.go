@@ -85,7 +85,7 @@ func TestOptions(t *testing.T) {
 		"port=x":                                "option port",
 		"tls=off":                               "option tls",
 		"tls=disable ca=x":                      "option ca",
-		"ca=x":                                  "no PEM certificate",
+		"ca=x":                                  "no PEM certificate; give a file as ca=@FILE",
 		"mode=both":                             "option mode",
 		"mode=alternating":                      "takes two roles",
 		"mode=alternating roles=a,a":            "takes two roles",

@@ -125,7 +125,7 @@ func (users) DryRun(ctx context.Context, u target.User) error {
 		// explicitly. GRANT … ON ALL TABLES also covers tables that the users do not need, so for
 		// other objects it stays a warning.
 		if strings.Contains(strings.ToLower(c.creation), strings.ToLower(m[1])) {
-			ineffective = markError(ineffective, target.ErrPermanent)
+			ineffective = target.Annotate(ineffective, target.ErrPermanent, "")
 		}
 	}
 	finished := false

@@ -192,7 +192,10 @@ func (c *call) prepare(ctx context.Context) (target.Value, error) {
 		return next, err
 	}
 	needs, err := c.settings(ctx, "/api/users/NAME/permissions", c.Old.Username, "", "/vhost")
-	if slices.ContainsFunc(needs, func(vhost string) bool { return !slices.Contains(has, vhost) }) {
+	if slices.ContainsFunc(needs, func(vhost string) bool {
+		_, found := slices.BinarySearch(has, vhost) // the server chooses the length of both lists
+		return !found
+	}) {
 		return nil, c.Permanent("%s has no permissions in a virtual host that the current user may enter: add them with `rabbitmqctl set_permissions`", name)
 	}
 	return next, err

@@ -154,3 +154,12 @@ func TestDiscoveryRevealsNothingAboutOtherHosts(t *testing.T) {
 		}
 	}
 }
+
+// An ignored host is not checked against the allowlist, so it must not be resolved either.
+func TestIgnoredHostsAreNotTrusted(t *testing.T) {
+	options := readServerOptions(target.ReadOptions(map[string]string{"host": "localhost:7", "ignore": "localhost:7"}))
+	_, err := options.resolveTrusted(t.Context(), target.Step{}, target.Address{Host: "127.0.0.1", Port: 1})
+	if !target.IsPermanent(err) {
+		t.Errorf("got %v", err)
+	}
+}

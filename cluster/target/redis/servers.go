@@ -39,7 +39,7 @@ type serverOptions struct {
 	named, sentinels []target.Address
 	master           string // the name by which the sentinels know the primary
 	find             bool
-	ignored          []target.Address
+	ignored          map[string]bool // by HOST:PORT; `named` has none of these
 	networks         []netip.Prefix
 	// name of the disabled ACL user whose key patterns store the discovered server addresses
 	listUser     string
@@ -56,7 +56,10 @@ func readServerOptions(o *target.Options) serverOptions {
 		save: readSaveMode(o),
 	}
 	r.named = append(o.Addresses("host", r.like), o.Addresses("verify_at", r.like)...)
-	r.ignored = o.Addresses("ignore", r.like)
+	r.ignored = map[string]bool{}
+	for _, a := range o.Addresses("ignore", r.like) {
+		r.ignored[a.String()] = true
+	}
 	sentinel := r.like
 	sentinel.Port = 26379
 	r.sentinels = o.Addresses("sentinels", sentinel)
@@ -76,12 +79,13 @@ func readServerOptions(o *target.Options) serverOptions {
 		r.networks = append(r.networks, network)
 	}
 	r.listUser = fmt.Sprintf("hizo-servers-%.4x", sha256.Sum256(fmt.Append(nil, r.named, r.sentinels, r.master)))
+	r.named = slices.DeleteFunc(r.named, func(a target.Address) bool { return r.ignored[a.String()] })
 	return r
 }
 
 func destinations(config map[string]string) []string {
 	r := readServerOptions(target.ReadOptions(config))
-	return target.HostPorts(slices.DeleteFunc(r.named, r.ignores), r.sentinels)
+	return target.HostPorts(r.named, r.sentinels)
 }
 
 // node is a Redis server with a connection that is authenticated as the administrator.
@@ -180,11 +184,11 @@ func (r serverOptions) connect(ctx context.Context, s target.Step, admin target.
 	if !outbound.AllowlistOf(ctx).Unrestricted {
 		limit = outbound.MaxDestinations
 	}
-	for named := slices.DeleteFunc(slices.Clone(r.named), r.ignores); len(named)+len(discovered) > 0; named = nil {
+	for named := r.named; len(named)+len(discovered) > 0; named = nil {
 		var next []target.Address
 		for _, text := range discovered {
 			a, ok := r.like.WithHost(text)
-			if r.ignores(a) || slices.Contains(g.found, a.String()) {
+			if r.ignored[a.String()] || slices.Contains(g.found, a.String()) {
 				continue
 			}
 			if !ok || !hostPattern.MatchString(a.Host) || len(g.found) == limit {
@@ -209,10 +213,6 @@ func (r serverOptions) connect(ctx context.Context, s target.Step, admin target.
 // hostPattern matches the host names that Hizo accepts from a server. The pattern is strict because
 // the names are copied into error messages.
 var hostPattern = regexp.MustCompile(`^[A-Za-z0-9_.:-]{1,253}$`)
-
-func (r serverOptions) ignores(a target.Address) bool {
-	return slices.ContainsFunc(r.ignored, func(b target.Address) bool { return a.String() == b.String() })
-}
 
 // resolveTrusted checks that it is safe to send the administrator's password to a discovered
 // address, and returns the address to connect to. The check is needed because a replica can

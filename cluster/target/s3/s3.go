@@ -99,7 +99,7 @@ func (t rotator) begin(a target.Attempt, name string) (*call, error) {
 	if err != nil {
 		return nil, c.Permanent("%v", err)
 	}
-	if c.self = a.Admin == nil || a.Config[target.OptionAdmin] == a.Vault+"/"+a.Path; c.self {
+	if c.self = a.Admin == nil || a.IsOwnAdmin(); c.self {
 		c.caller = c.old
 	}
 	return c, nil

@@ -1,6 +1,7 @@
 package windowstest
 
 import (
+	"context"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -80,5 +81,17 @@ func TestOtherCommands(t *testing.T) {
 	expect(t, hizo("auth cert issue workload/ml/train --cert train.pem --key train.key"), 0, "")
 	if others("train.key") || !others("train.pem") {
 		t.Error("the key must be private, and the certificate must have the permissions of its folder")
+	}
+}
+
+// On Windows, a path can be neither absolute nor relative to the working directory.
+func TestConfigPathWithoutDriveOrRoot(t *testing.T) {
+	dir := inNewFolder(t)
+	check(os.WriteFile("a.yaml", []byte("vaults: {ml: {}}"), 0o600))
+	drive := filepath.VolumeName(dir)
+	for _, path := range []string{dir[len(drive):], drive + "a.yaml"} {
+		ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
+		expect(t, exec.CommandContext(ctx, "hizo", "config", "check", path), 0, "valid objects +1")
+		cancel()
 	}
 }

@@ -3,6 +3,8 @@ package pkcs11
 import (
 	"errors"
 	"fmt"
+	"os"
+	"path/filepath"
 	"reflect"
 	"strings"
 	"sync"
@@ -124,7 +126,7 @@ func findSlot(module *p11.Ctx, cfg Config) (uint, error) {
 		defer func() { _ = module.Finalize() }()
 	case p11.Error(p11.CKR_CRYPTOKI_ALREADY_INITIALIZED):
 	default:
-		return 0, classify("a module that starts without parameters", err)
+		return 0, fmt.Errorf("%w%s", classify("a module that starts without parameters", err), softHSMHint(cfg))
 	}
 	slot, _, err := findToken(module, cfg)
 	return slot, err
@@ -156,13 +158,23 @@ func findToken(module *p11.Ctx, cfg Config) (slot uint, token p11.TokenInfo, err
 	}
 	switch len(serials) {
 	case 0:
-		return 0, token, fmt.Errorf("%s: %w", cfg.token(), seal.ErrNoToken)
+		return 0, token, fmt.Errorf("%s: %w%s", cfg.token(), seal.ErrNoToken, softHSMHint(cfg))
 	case 1:
 		return slot, token, nil
 	}
 	return 0, token,
 		fmt.Errorf("%s: %w, with the serial numbers %q; no PIN was tried. Select the token by a token_label or token_serial that no other token has",
 			cfg.token(), seal.ErrAmbiguous, serials)
+}
+
+// softHSMHint returns a sentence to append to an error that a wrong SOFTHSM2_CONF can cause, or ""
+// if the module is not SoftHSM2.
+func softHSMHint(cfg Config) string {
+	if filepath.Base(cfg.Module) != "libsofthsm2.so" {
+		return ""
+	}
+	return fmt.Sprintf(". SoftHSM2 finds its tokens through the environment variable SOFTHSM2_CONF, which is %q",
+		os.Getenv("SOFTHSM2_CONF"))
 }
 
 func unpad(field string) string { return strings.TrimRight(field, " \x00") }

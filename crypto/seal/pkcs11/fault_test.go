@@ -461,7 +461,7 @@ func TestExchangedToken(t *testing.T) {
 	}
 	want(t, "healthy", s.Healthy(t.Context()), seal.ErrDevice) // makes the seal release the module
 	pin, err := os.ReadFile(token.PINFile)
-	if err != nil {
+	if err := errors.Join(err, os.Remove(token.PINFile)); err != nil { // Provision would reuse the PIN
 		t.Fatal(err)
 	}
 	other, err := softhsm.Provision(filepath.Dir(token.Conf), "hizo")

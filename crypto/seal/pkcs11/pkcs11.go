@@ -234,6 +234,25 @@ func (s *Seal) read(ctx context.Context, f func(session) error) error {
 	})
 }
 
+// withKey is like read, for a function that uses the key named h. The verb names the operation in
+// errors.
+func (s *Seal) withKey(
+	ctx context.Context, verb string, h seal.Handle, f func(session, key) ([]byte, error),
+) ([]byte, error) {
+	var out []byte // after an error, f may still be running, so out must not be read
+	err := s.read(ctx, func(s session) error {
+		k, err := s.key(h)
+		if err == nil {
+			out, err = f(s, k)
+		}
+		return err
+	})
+	if err != nil {
+		return nil, fmt.Errorf("%s with key %s: %w", verb, h, err)
+	}
+	return out, nil
+}
+
 // write runs f with exclusive access to the token, so f may create or destroy keys.
 func (s *Seal) write(ctx context.Context, f func(*connection) error) error {
 	return s.do(ctx, s.keyOps, func(c *connection) error {
@@ -387,22 +406,7 @@ func (s *Seal) Wrap(ctx context.Context, h seal.Handle, plaintext, aad []byte) (
 	// Wipe the copy on return. An HSM operation that is still running after a timeout may then
 	// encrypt zeros. That is harmless, because its result is discarded.
 	defer clear(plaintext)
-	out := make(chan []byte, 1)
-	err := s.read(ctx, func(s session) error {
-		k, err := s.key(h)
-		if err != nil {
-			return err
-		}
-		b, err := s.wrap(k, plaintext, aad)
-		if err == nil {
-			out <- b
-		}
-		return err
-	})
-	if err != nil {
-		return nil, fmt.Errorf("wrap with key %s: %w", h, err)
-	}
-	return <-out, nil
+	return s.withKey(ctx, "wrap", h, func(s session, k key) ([]byte, error) { return s.wrap(k, plaintext, aad) })
 }
 
 // Unwrap implements seal.Seal. It returns seal.ErrNoKey, seal.ErrAuth and the errors documented on
@@ -412,22 +416,7 @@ func (s *Seal) Unwrap(ctx context.Context, h seal.Handle, ciphertext, aad []byte
 		return nil, err
 	}
 	ciphertext, aad = slices.Clone(ciphertext), slices.Clone(aad)
-	out := make(chan []byte, 1)
-	err := s.read(ctx, func(s session) error {
-		k, err := s.key(h)
-		if err != nil {
-			return err
-		}
-		b, err := s.unwrap(k, ciphertext, aad)
-		if err == nil {
-			out <- b
-		}
-		return err
-	})
-	if err != nil {
-		return nil, fmt.Errorf("unwrap with key %s: %w", h, err)
-	}
-	return <-out, nil
+	return s.withKey(ctx, "unwrap", h, func(s session, k key) ([]byte, error) { return s.unwrap(k, ciphertext, aad) })
 }
 
 // DestroyKey implements seal.Seal. It returns the errors documented on the Seal type.

@@ -2,6 +2,7 @@ package pkcs11_test
 
 import (
 	"errors"
+	"strings"
 	"testing"
 
 	"github.com/hizo/hizo/crypto/seal"
@@ -48,6 +49,14 @@ func open(t *testing.T, cfg pkcs11.Config) *pkcs11.Seal {
 		}
 	})
 	return s
+}
+
+func TestMissingSoftHSMConfigurationIsNamed(t *testing.T) {
+	token := provision(t, "hizo")[0]
+	t.Setenv(softhsm.ConfEnv, token.Conf+".missing")
+	if _, err := pkcs11.Open(config(token)); err == nil || !strings.Contains(err.Error(), token.Conf+".missing") {
+		t.Errorf("got %v", err)
+	}
 }
 
 func TestConformance(t *testing.T) {

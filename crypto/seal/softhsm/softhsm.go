@@ -6,6 +6,7 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
+	"io/fs"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -15,7 +16,7 @@ import (
 	"github.com/miekg/pkcs11"
 
 	"github.com/hizo/hizo/crypto/durable"
-	"github.com/hizo/hizo/crypto/secret"
+	"github.com/hizo/hizo/crypto/seal"
 )
 
 // ConfEnv is the environment variable that holds the path of SoftHSM2's configuration file. The
@@ -40,7 +41,7 @@ type Token struct {
 	Conf    string // path of softhsm2.conf; see Env
 	Label   string
 	Serial  string
-	PINFile string // file with the generated PIN (mode 0600); empty if the caller chose the PIN
+	PINFile string // file with the PIN (mode 0600)
 }
 
 // Env returns the environment variable that a process needs to use the token: "SOFTHSM2_CONF=path".
@@ -70,35 +71,21 @@ var labelText = regexp.MustCompile(`^[A-Za-z0-9_-]{1,32}$`)
 // process-wide.
 var mu sync.Mutex
 
-// Provision creates a token in dir and writes the token's random PIN to a file. If dir already has
-// a token with this label, Provision returns that token. A process can use all tokens in dir at
-// once. The possible errors are ErrLabel, ErrNotInstalled, ErrBusy, and errors from SoftHSM2 or
-// package os. The directory contains:
-//
-//	dir/softhsm2.conf  dir/tokens/  dir/<label>.pin
-//
-// Provision does not run softhsm2-util, which would expose the PIN in the process list. The
-// security officer's PIN is random and is not stored, so nobody can reset the user's PIN. After a
-// crash, the next call replaces a PIN file that has no token, but returns an error for a token that
-// has no PIN.
+// Provision is ProvisionWithPINFile with the PIN file dir/<label>.pin.
 func Provision(dir, label string) (Token, error) {
-	return provision(dir, label, nil)
+	return ProvisionWithPINFile(dir, label, filepath.Join(dir, label+".pin"))
 }
 
-// ProvisionPIN is like Provision, but uses the given PIN and does not store it, so Token.PINFile is
-// empty. If the token already exists, it is returned without checking the PIN. ProvisionPIN returns
-// ErrPIN if the PIN has an invalid length, and the errors of Provision.
-func ProvisionPIN(dir, label string, pin secret.Bytes) (Token, error) {
-	if pin.Len() < minPIN || pin.Len() > maxPIN {
-		return Token{}, fmt.Errorf("provision SoftHSM2 token %s: %w", label, ErrPIN)
-	}
-	text := string(pin.Reveal())
-	return provision(dir, label, &text)
-}
-
-// provision creates a token with the given PIN. If the PIN is nil, provision generates one and
-// writes it to a file.
-func provision(dir, label string, given *string) (_ Token, err error) {
+// ProvisionWithPINFile creates a token in dir, with the PIN in pinFile. If that file is missing, it
+// writes a random PIN to it. If dir already has a token with this label, it returns that token,
+// provided that pinFile exists. A process can use all tokens in dir at once. The possible errors are
+// ErrLabel, ErrPIN, ErrNotInstalled, ErrBusy, and errors from SoftHSM2, seal.ReadSecretFile or
+// package os. The directory contains softhsm2.conf and tokens/.
+//
+// It does not run softhsm2-util, which would expose the PIN in the process list. The security
+// officer's PIN is random and is not stored, so nobody can reset the user's PIN. A crash can leave a
+// token that has no PIN, for which the next call returns an error.
+func ProvisionWithPINFile(dir, label, pinFile string) (_ Token, err error) {
 	if !labelText.MatchString(label) {
 		return Token{}, fmt.Errorf("%q: %w", label, ErrLabel)
 	}
@@ -110,8 +97,8 @@ func provision(dir, label string, given *string) (_ Token, err error) {
 		return Token{}, err
 	}
 	t := Token{Module: module, Conf: filepath.Join(dir, "softhsm2.conf"), Label: label}
-	if given == nil {
-		t.PINFile = filepath.Join(dir, label+".pin")
+	if t.PINFile, err = filepath.Abs(pinFile); err != nil {
+		return Token{}, err
 	}
 	defer func() {
 		if err != nil {
@@ -142,10 +129,8 @@ func provision(dir, label string, given *string) (_ Token, err error) {
 		return Token{}, err
 	}
 	if old, ok := slots[label]; ok {
-		if given == nil {
-			if _, err := os.Stat(t.PINFile); err != nil {
-				return Token{}, fmt.Errorf("the token exists but its PIN file does not: %w", err)
-			}
+		if _, err := os.Stat(t.PINFile); err != nil {
+			return Token{}, fmt.Errorf("the token exists but its PIN file does not: %w", err)
 		}
 		if !old.pinSet {
 			return Token{}, errors.New(
@@ -162,14 +147,13 @@ func provision(dir, label string, given *string) (_ Token, err error) {
 	if err != nil {
 		return Token{}, err
 	}
-	pin, soPIN := rand.Text(), rand.Text()
-	if given != nil {
-		pin = *given
-	} else if err := durable.WriteFile(t.PINFile, []byte(pin+"\n")); err != nil {
-		// Writing the PIN file failed. The file is written before the token is created, so that a
-		// crash between the two steps cannot leave a token whose PIN is lost.
+	// Write the PIN file before creating the token, so that a crash cannot leave a token whose PIN is
+	// lost.
+	pin, err := readOrCreatePIN(t.PINFile)
+	if err != nil {
 		return Token{}, err
 	}
+	soPIN := rand.Text()
 	if err := ctx.InitToken(free.id, soPIN, label); err != nil {
 		return Token{}, err
 	}
@@ -192,6 +176,20 @@ func provision(dir, label string, given *string) (_ Token, err error) {
 	}
 	t.Serial = made.serial
 	return t, nil
+}
+
+func readOrCreatePIN(path string) (string, error) {
+	file, err := seal.ReadSecretFile(path)
+	if errors.Is(err, fs.ErrNotExist) {
+		pin := rand.Text()
+		return pin, durable.WriteFile(path, []byte(pin+"\n"))
+	}
+	defer file.Wipe()
+	pin := strings.TrimRight(string(file.Reveal()), "\r\n")
+	if err == nil && (len(pin) < minPIN || len(pin) > maxPIN) {
+		err = ErrPIN
+	}
+	return pin, err
 }
 
 // load loads the SoftHSM2 module and initializes it with the given configuration file. A module

@@ -11,7 +11,6 @@ import (
 
 	pkcs11seal "github.com/hizo/hizo/crypto/seal/pkcs11"
 	"github.com/hizo/hizo/crypto/seal/softhsm"
-	"github.com/hizo/hizo/crypto/secret"
 )
 
 func provision(t *testing.T, dir, label string) softhsm.Token {
@@ -107,30 +106,35 @@ func TestProvisionInBusyProcess(t *testing.T) {
 func TestProvisionPIN(t *testing.T) {
 	dir := t.TempDir()
 	pin := "kept elsewhere, as a file of the orchestrator"
-	token, err := softhsm.ProvisionPIN(dir, "node", secret.New([]byte(pin)))
+	pinFile := func(pin string) string {
+		file := filepath.Join(t.TempDir(), "pin")
+		if err := os.WriteFile(file, []byte(pin), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		return file
+	}
+	own := pinFile(pin)
+	token, err := softhsm.ProvisionWithPINFile(dir, "node", own)
 	if errors.Is(err, softhsm.ErrNotInstalled) {
 		t.Skip(err)
 	}
-	if err != nil || token.PINFile != "" {
+	if err != nil || token.PINFile != own {
 		t.Fatalf("%+v, %v", token, err)
 	}
 	if files, err := os.ReadDir(dir); err != nil || len(files) != 2 { // expect only softhsm2.conf and the tokens directory
 		t.Errorf("%v, %v", files, err)
 	}
-	again, err := softhsm.ProvisionPIN(dir, "node", secret.New([]byte(pin)))
+	again, err := softhsm.ProvisionWithPINFile(dir, "node", own)
 	if err != nil || again != token {
 		t.Errorf("again: %+v, was %+v: %v", again, token, err)
 	}
 	for _, short := range []string{"", "123", strings.Repeat("x", 256)} {
-		if _, err := softhsm.ProvisionPIN(dir, "other", secret.New([]byte(short))); !errors.Is(err, softhsm.ErrPIN) {
+		if _, err := softhsm.ProvisionWithPINFile(dir, "other", pinFile(short)); !errors.Is(err, softhsm.ErrPIN) {
 			t.Errorf("a PIN of %d: %v", len(short), err)
 		}
 	}
 	for given, want := range map[string]bool{pin: true, pin + "x": false} {
-		file := filepath.Join(t.TempDir(), "pin")
-		if err := os.WriteFile(file, []byte(given), 0o600); err != nil {
-			t.Fatal(err)
-		}
+		file := pinFile(given)
 		t.Setenv(softhsm.ConfEnv, token.Conf)
 		s, err := pkcs11seal.Open(pkcs11seal.Config{Module: token.Module, TokenLabel: token.Label, PINFile: file})
 		if (err == nil) != want {

@@ -433,17 +433,3 @@ func (l *Reader) Find(ctx context.Context, from, to uint64, q Query, visit func(
 		return ctx.Err()
 	})
 }
-
-// BlockIndex reads the block that starts at the given record number. The `filter` result computes
-// the block's Bloom filter. The `names` result lists the block's distinct principals, actions and
-// resources. Benchmarks use BlockIndex to compare index layouts.
-func (l *Reader) BlockIndex(first uint64) (filter func() []byte, names [][][]byte, _ error) {
-	p, err := l.readBlock(first)
-	if err != nil {
-		return nil, nil, err
-	}
-	for c := range columnRest {
-		names = append(names, p.columns[c].texts)
-	}
-	return p.filter, names, nil
-}

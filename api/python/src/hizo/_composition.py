@@ -11,6 +11,7 @@ from ._errors import Invalid
 from ._secret import Secret
 
 _BRACED = re.compile(r"\{(hizo(?:-lease)?://[^{}|]*)(?:\|([^{}]*))?\}")
+_ALMOST_BRACED = re.compile(r"(?i)\{hizo[\w-]*(:/|//|:[\w.-]+/)")
 
 
 def _has_reference(text: str) -> bool:
@@ -36,7 +37,7 @@ def fill(variable: str, text: str, get: Callable[[str], Secret]) -> Secret:
     if "hizo:v1:" in text[1:]:
         next_step = "encrypt the whole text, or give it a variable of its own and write ${NAME} in an env file"
         raise Invalid("INVALID", f"an encrypted variable would stay unresolved inside of a text in {variable}", next_step)
-    if _has_reference(_outline(text)) or (_has_reference(text) and "${hizo" in text):
+    if _has_reference(_outline(text)) or (_has_reference(text) and ("${hizo" in text or _ALMOST_BRACED.search(_outline(text)))):
         raise Invalid("INVALID", f"a reference in {variable} would stay unresolved", "write it as {hizo://VAULT/PATH#FIELD}")
 
     def replace(match: re.Match[str]) -> str:

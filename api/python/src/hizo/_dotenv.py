@@ -4,6 +4,7 @@ The rules, and the reasons for them, are in api/dotenv. A differential test comp
 python-dotenv, Docker Compose and bash. Errors and warnings name lines and variables, but never quote a value.
 """
 
+import base64
 import os
 import re
 import warnings
@@ -11,6 +12,7 @@ from collections.abc import Callable, Collection, Mapping
 from typing import NamedTuple
 
 from ._errors import Invalid
+from ._reserved import is_reserved
 from ._secret import Plain, Secret
 
 _MAX_EXPANDED = 4 << 20  # characters in all values
@@ -35,10 +37,11 @@ _SET_BY_BASH = re.compile(
 _DEFAULT_IN_BASH = re.compile(
     "BASH(_.*)?|COMP_WORDBREAKS|HOSTNAME|(HOST|MACH|OS)TYPE|IFS|OPT(ERR|IND)|PATH|PS4|PWD|SHELL|SHLVL|TERM"
 )
-# Login credentials are never expanded, or a file could copy them into a URL.
-_LOGIN_NAME = re.compile(r"HIZO_\w*(TOKEN|SECRET_ID)(_FILE)?|ACTIONS_ID_TOKEN_REQUEST_(URL|TOKEN)")
+_LOGIN_NAME = re.compile(r"HIZO_\w*(TOKEN|SECRET_ID)(_FILE)?|ACTIONS_ID_TOKEN_REQUEST_(URL|TOKEN)|SPIFFE_ENDPOINT_SOCKET")
+_BEARERS = "ACTIONS_ID_TOKEN_REQUEST_TOKEN", "IDENTITY_HEADER", "MSI_SECRET", "AWS_CONTAINER_AUTHORIZATION_TOKEN"
 _LOGIN_VALUE = re.compile(r"hizo[sel]?_[0-9A-Za-z]{49}")
 _REFERENCE = re.compile("hizo(?:-lease|-connect)?://|hizo:v1:")
+_MISTYPED = re.compile(r"(?i)(?<!\$\{)hizo([\w-]*://|[-_]?connect:/|([-_]?lease)?(:/*|//)[\w.-]+/[\w./-]+#)\w")
 # Literal values that are masked. The conditions are those of Credentials in cmd/hizo/internal/mask.
 _CREDENTIAL_NAME = re.compile("pass|pwd|secret|token$|key$|credential|signature|^(pw|pin|sig|auth|code)$", re.IGNORECASE)
 _URL_WITH_PASSWORD = re.compile(r"://[^\s:/?#]*:[^\s/]+@")
@@ -56,6 +59,7 @@ _SINGLE = "${…} in single quotes is kept as text, but python-dotenv expands it
 _FORM = "a variable is expanded, but python-dotenv, Docker Compose and bash differ on this form"
 _BASH = "the value uses a variable that bash sets itself, so bash reads it differently"
 _UNSET = "the value uses a variable that is not set, which expands to nothing"
+_TYPO = "the value looks like a reference, but is kept as text: write hizo://VAULT/PATH#FIELD"
 _SHADOW = (
     "the value uses a variable from an earlier line, "
     "but python-dotenv and Docker Compose would use the different one in the environment"
@@ -88,14 +92,6 @@ _FOREIGN_VALUES = {
     r"^arn:aws[\w-]*:secretsmanager:[\w-]*:\d*:secret(:[^:]*){4}$": "",
 }
 
-# These variables decide which code runs. The list is that of ReservedVariable in api/name.
-RESERVED = re.compile(
-    "PATH|HOME|SHELL|IFS|ENV|BASH_ENV|PROMPT_COMMAND|GCONV_PATH|PYTHON(PATH|STARTUP|HOME|USERBASE)|NODE_(OPTIONS|PATH)"
-    "|PERL(5LIB|LIB|5OPT|5DB)|RUBY(OPT|LIB)|LUA_INIT|(JAVA_TOOL|JDK_JAVA|_JAVA)_OPTIONS|CLASSPATH"
-    "|GIT_(SSH|SSH_COMMAND|EXEC_PATH|CONFIG_COUNT|CONFIG_GLOBAL)|(LD|LC|DYLD|HIZO)_.*",
-    re.IGNORECASE if os.name == "nt" else 0,
-)
-
 
 class Variable(NamedTuple):
     """One assignment. `literal` is `value` with a NUL in place of each text that came from another variable."""
@@ -125,13 +121,13 @@ def load(
     env = {
         name: _UNRESOLVED if _REFERENCE.search(value) else value
         for name, value in os.environ.items()
-        if name not in unset and not _LOGIN_NAME.fullmatch(name) and not _LOGIN_VALUE.search(value)
+        if name not in unset and not _is_login(name, value)
     }
     assignments: list[Variable] = []
 
     def find(v: Variable) -> str:
         assignments.append(v)
-        if RESERVED.fullmatch(v.name):
+        if is_reserved(v.name.upper() if os.name == "nt" else v.name):
             raise first.mistake(f"{v.name} decides which code runs or which cluster is asked", "set it outside of this file")
         if _REFERENCE.search(v.literal):
             _check(first, v)
@@ -168,6 +164,15 @@ def load(
     return {name: variables[name] for name in last}, second.dependent
 
 
+def _is_login(name: str, value: str) -> bool:
+    """Login credentials are never expanded, or a file could copy them into a URL. The rules are those of Expandable."""
+    copied = value.strip() and any(value.strip() == os.environ.get(bearer, "").strip() for bearer in _BEARERS)
+    if _LOGIN_NAME.fullmatch(name) or _LOGIN_VALUE.search(value) or copied:
+        return True
+    claims = [part for part in value.split(".")[1:-1] if re.fullmatch(r"[\w-]+", part, re.ASCII) and len(part) % 4 != 1]
+    return any(b'"hizo:' in base64.urlsafe_b64decode(part + "==") for part in claims)
+
+
 def _check(parser: "Parser", v: Variable) -> None:
     """Raises Invalid if the value lacks a required variable, or has a reference that the file does not spell."""
     if v.missing:
@@ -192,6 +197,7 @@ class Parser:
         self.dependent: set[str] = set()  # the variables that depend on one in env, also through an earlier line
         self._path, self._env, self._depends = path, env, False
         self._line, self._name, self._missing, self._expanded = 1, "", "", 0
+        self._place = "line 1"  # formatted once per line, which can have a long name and many warnings
         self._parts: list[tuple[str, str]] = []  # the pieces of Variable.value and Variable.literal
 
     def mistake(self, what: str, next_step: str) -> Invalid:
@@ -211,12 +217,14 @@ class Parser:
             if "\0" in match[0]:
                 raise self.mistake("there is a NUL byte, which no variable can hold", "remove it")
             self._name, self._missing, self._parts = match["name"] if assigns else "", "", []
+            self._place = f"line {self._line} ({self._name})" if self._name else f"line {self._line}"
             self._depends = False
             self._warn(_SPACE, re.search(r"[^\S \t]", "".join(match[g] or "" for g in ("indent", "export", "after", "gap"))))
             if assigns:
                 self._value(match)
                 self._warn(_TWICE, self._name in self.variables)
                 value, literal = ("".join(part[i] for part in self._parts) for i in (0, 1))
+                self._warn(_TYPO, _MISTYPED.search(literal) and not _REFERENCE.search(literal))
                 self.variables[self._name] = resolve(Variable(self._name, value, literal, self._missing))
                 (self.dependent.add if self._depends else self.dependent.discard)(self._name)
             else:
@@ -226,9 +234,8 @@ class Parser:
     def _warn(self, reason: str, condition: object = True) -> None:
         if condition:
             places = self.warnings.setdefault(reason, [])
-            place = f"line {self._line} ({self._name})" if self._name else f"line {self._line}"
-            if len(places) <= 5 and place not in places:
-                places.append(place if len(places) < 5 else "and more")
+            if len(places) <= 5 and self._place not in places:
+                places.append(self._place if len(places) < 5 else "and more")
 
     def _add(self, text: str) -> None:
         self._parts.append((text, text))

@@ -31,7 +31,7 @@ WATCH = 'permit (principal == Hizo::Workload::"{job}", action == Hizo::Action::"
 REVOCATIONS = {  # with the command that restores access, if the login survives
     "grant": ("pipeline env unset {job} 'hizo://{secret}#*'", "pipeline env set {job} 'hizo://{secret}#*'"),
     "field": ("pipeline env unset {job} 'hizo://{secret}#*'", "pipeline env set {job} 'hizo://{secret}#*'"),
-    "identity": ("pipeline identity remove {job} {job}", "pipeline identity add {job} {job}"),
+    "identity": ("pipeline disallow {job} workload/{job}", "pipeline allow {job} workload/{job}"),
     "policy": ("policy put {policy} -", "policy delete {policy} --yes"),
     "deleted": ("secret delete {secret}", "secret undelete {secret} --version 1"),
     "destroyed": ("secret destroy {secret} --version 1 --yes", ""),

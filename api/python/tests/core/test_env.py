@@ -1,16 +1,19 @@
 """Variables have the same values as under `hizo run`."""
 
+import base64
 import json
 import os
-import re
+import runpy
 import subprocess
 import sys
+import types
 import warnings
 
 import pytest
 
 import hizo
 from harness import BIN, PACKAGE, run
+from hizo import _composition
 from hizo.testing import Fake
 
 API = PACKAGE.parent
@@ -174,20 +177,45 @@ def test_variables_of_bash_cause_warnings(tmp_path, monkeypatch):
 @pytest.mark.filterwarnings("ignore")
 def test_login_credentials_are_not_expanded(tmp_path, monkeypatch):
     credentials = {"HIZO_SECRET_ID": "a", "ACTIONS_ID_TOKEN_REQUEST_TOKEN": "b", "COPY": "hizo_" + "c" * 49}
+    claims = base64.urlsafe_b64encode(b'{"aud":["hizo:00ff"] }').decode().rstrip("=")
+    credentials |= {"CI_JWT": f"e30.{claims}.c2ln", "BEARER": "b\n"}
+    credentials |= {"URL": f"https://ci:e30.{claims}.c2ln@git.example.org/", "IDENTITY_HEADER": "e", "HEADER": "e"}
     client = hizo.Client()
     monkeypatch.setattr(os, "environ", credentials | {"OTHER": "d"})
     (tmp_path / ".env").write_text("".join(["A=", *(f"${{{name}}}" for name in os.environ)]))
     assert client.load_env(tmp_path / ".env")["A"].reveal() == "d"
 
 
-def test_reserved_names_are_those_of_hizo_run(tmp_path):
-    function = re.search(r"(?s)func ReservedVariable.*?\n}", (PACKAGE.parent / "name/pipeline.go").read_text())[0]
-    names = re.findall(r'"(\w+)"', function)
-    assert "PATH" in names
-    for name in names:
-        (tmp_path / ".env").write_text(f"{name}=x")
-        with pytest.raises(hizo.Invalid, match="decides"):
-            hizo.load_env(tmp_path / ".env")
+@pytest.mark.parametrize("name", ["PATH", "LD_PRELOAD", "PYTHONWARNINGS", "XDG_CONFIG_HOME", "MSI_ENDPOINT", "Npm_Config_Git"])
+def test_reserved_names_are_rejected(tmp_path, monkeypatch, name):
+    """A test in api/name compares the whole list with that of `hizo run`."""
+    monkeypatch.setattr(os, "environ", {})
+    (tmp_path / ".env").write_text(f"PYTHONUNBUFFERED=1\nXDG_CACHE_HOME=x\n{name}=x")
+    with pytest.raises(hizo.Invalid, match=f"{name} decides"):
+        hizo.Client().load_env(tmp_path / ".env")
+
+
+@pytest.mark.parametrize("typo", ["hizo:/ml/db#password", "hizo_lease://ml/role#username", "hizo-connect:/ml/warehouse"])
+def test_mistyped_reference_causes_a_warning(tmp_path, monkeypatch, typo):
+    monkeypatch.setattr(os, "environ", {})
+    (tmp_path / ".env").write_text(f"A=hizo:/var/lib/hizo\nB={typo}")
+    with pytest.warns(UserWarning, match=r"env: line 2 \(B\): the value looks like a reference"):
+        hizo.Client().load_env(tmp_path / ".env")
+
+
+def test_mistyped_reference_beside_another_is_rejected():
+    with pytest.raises(hizo.Invalid, match="would stay unresolved"):
+        _composition.fill("A", "x{hizo://ml/db#user}:{hizo:/ml/db#password}", lambda _: hizo.Secret("u", 1, b"u"))
+
+
+def test_metaflow_sets_no_reserved_variable(monkeypatch):
+    """The provider needs only a base class from Metaflow. tests/tools/test_ml_tools.py runs the real one."""
+    monkeypatch.setitem(sys.modules, "metaflow.plugins.secrets", types.SimpleNamespace(SecretsProvider=object))
+    provider = runpy.run_path(PACKAGE / "src/metaflow_extensions/hizo/plugins/hizo_secrets.py")["HizoSecretsProvider"]()
+    with Fake({"ml/db": {"password": "one", "LD_PRELOAD": "x"}}):
+        with pytest.warns(UserWarning, match="LD_PRELOAD"):
+            assert provider.get_secret_as_dict("ml/db") == {"password": "one"}
+        assert provider.get_secret_as_dict("ml/db#LD_PRELOAD") == {"LD_PRELOAD": "x"}
 
 
 def test_notebook_shows_names_and_versions(cluster, secret, job, tmp_path):

@@ -27,22 +27,6 @@ func Register(h *frame.Handler) {
 	policyRoutes(h)
 }
 
-// allPages returns the items of all pages of a list. `get` returns the page after a cursor.
-func allPages[P interface{ GetNext() string }, T any](
-	get func(after *string) (P, error), items func(P) []T,
-) (all []T, _ error) {
-	for after := ""; ; {
-		page, err := get(&after)
-		if err != nil {
-			return nil, err
-		}
-		all = append(all, items(page)...)
-		if after = page.GetNext(); after == "" {
-			return all, nil
-		}
-	}
-}
-
 // splitPrincipal returns "user" or "workload", and the name that follows it.
 func splitPrincipal(principal string) (kind, name string) {
 	if name, ok := strings.CutPrefix(principal, "workload/"); ok {

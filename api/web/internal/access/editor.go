@@ -62,8 +62,7 @@ func lineNumbers() string {
 }
 
 func draftOf(r *frame.Request) policydiff.Draft {
-	// Browsers submit the lines of a text area with CRLF.
-	return policydiff.Draft{Name: r.Get("name"), Text: strings.ReplaceAll(r.PostForm.Get("text"), "\r\n", "\n")}
+	return policydiff.Draft{Name: r.Get("name"), Text: r.TextArea("text")}
 }
 
 func digestOf(draft policydiff.Draft) string {

@@ -24,12 +24,6 @@ func inviteRoutes(h *frame.Handler) {
 	h.Action("/users/link", frame.Action{Do: newLink})
 }
 
-// ssoEnabled reports whether an identity provider is configured. The call is not audited.
-func ssoEnabled(r *frame.Request) bool {
-	status, _ := hizov1.NewSSOServiceClient(r.Conn).GetSSOStatus(r.Context(), &hizov1.GetSSOStatusRequest{})
-	return status.GetEnabled()
-}
-
 // loadInvite loads the invitation form. A team's lead cannot create users, and gets the form that
 // grants a role to an existing one.
 func loadInvite(r *frame.Request) (frame.Page, error) {
@@ -37,7 +31,7 @@ func loadInvite(r *frame.Request) (frame.Page, error) {
 		return loadGrant(r)
 	}
 	f, err := loadRoleForm(r)
-	f.Nonce, f.SSO = rand.Text(), ssoEnabled(r)
+	f.Nonce, f.SSO = rand.Text(), r.SSOEnabled()
 	return frame.Page{Title: "Invite user", Data: f, Commands: []string{
 		"hizo user create NAME", "hizo role grant ROLE NAME --vault VAULT",
 		frame.Command("hizo user link NAME --web", gate.WebOrigin(r.Context())),
@@ -93,7 +87,7 @@ func checkInvitation(r *frame.Request, user string, password []byte, role *hizov
 	if _, err := name.User(user); err != nil {
 		return frame.OnField("name", err)
 	}
-	if len(password) > 0 || !ssoEnabled(r) {
+	if len(password) > 0 || !r.SSOEnabled() {
 		if err := auth.CheckPassword(user, password); err != nil {
 			return frame.OnField("password", err)
 		}
@@ -115,7 +109,7 @@ func loadLink(r *frame.Request) (frame.Page, error) {
 		return frame.Page{}, err
 	}
 	return frame.Page{
-		Title: "Create one-time link", Subtitle: who.Name, Data: linkForm{who.Name, rand.Text(), ssoEnabled(r)},
+		Title: "Create one-time link", Subtitle: who.Name, Data: linkForm{who.Name, rand.Text(), r.SSOEnabled()},
 		Commands: []string{frame.Command("hizo user link", who.Name, "--web", gate.WebOrigin(r.Context()))},
 	}, nil
 }

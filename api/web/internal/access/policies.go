@@ -69,7 +69,7 @@ type policiesView struct {
 }
 
 func loadPolicies(r *frame.Request) (frame.Page, error) {
-	all, err := allPages(func(after *string) (*hizov1.ListPoliciesResponse, error) {
+	all, err := frame.AllPages(func(after *string) (*hizov1.ListPoliciesResponse, error) {
 		return hizov1.NewPolicyServiceClient(r.Conn).ListPolicies(r.Ctx, &hizov1.ListPoliciesRequest{After: after})
 	}, (*hizov1.ListPoliciesResponse).GetPolicies)
 	builtIn := func(p *hizov1.Policy) bool { return p.GetShipped() }

@@ -39,13 +39,13 @@ type usersView struct {
 }
 
 func listRoles(r *frame.Request, vault string) ([]*hizov1.RoleBinding, error) {
-	return allPages(func(after *string) (*hizov1.ListRolesResponse, error) {
+	return frame.AllPages(func(after *string) (*hizov1.ListRolesResponse, error) {
 		return hizov1.NewIdentityServiceClient(r.Conn).ListRoles(r.Ctx, &hizov1.ListRolesRequest{Vault: vault, After: after})
 	}, (*hizov1.ListRolesResponse).GetBindings)
 }
 
 func listUsers(r *frame.Request) ([]*hizov1.Identity, error) {
-	return allPages(func(after *string) (*hizov1.ListIdentitiesResponse, error) {
+	return frame.AllPages(func(after *string) (*hizov1.ListIdentitiesResponse, error) {
 		return hizov1.NewIdentityServiceClient(r.Conn).ListUsers(r.Ctx, &hizov1.ListIdentitiesRequest{After: after})
 	}, (*hizov1.ListIdentitiesResponse).GetIdentities)
 }

@@ -30,7 +30,7 @@ func openLink(r *frame.Request) (frame.Outcome, error) {
 	if err != nil {
 		return frame.Outcome{}, err
 	}
-	view := linkView{Link: l, Code: req.GetCode(), Mine: true, SSO: ssoOffered(r)}
+	view := linkView{Link: l, Code: req.GetCode(), Mine: true, SSO: r.SSOEnabled()}
 	switch {
 	case l.GetLogin():
 		login, err := links.LoginLink(r.Ctx, req)

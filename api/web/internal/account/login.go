@@ -22,7 +22,7 @@ type loginView struct {
 func loadLogin(r *frame.Request) (frame.Page, error) {
 	status, err := hizov1.NewClusterServiceClient(r.Conn).Status(r.Context(), &hizov1.StatusRequest{})
 	view := loginView{Status: status, Me: r.Me}
-	view.SSO = status.GetLeaderId() != "" && ssoOffered(r) // without a leader, ssoOffered would block
+	view.SSO = status.GetLeaderId() != "" && r.SSOEnabled() // without a leader, that call would block
 	return frame.Page{
 		Title:    "Log in",
 		Commands: []string{"hizo login --user NAME", "hizo cluster status"}, Data: view,

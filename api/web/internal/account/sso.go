@@ -36,12 +36,6 @@ func ssoRoutes(h *frame.Handler) {
 	})
 }
 
-// ssoOffered reports whether an identity provider is configured. The call is not audited.
-func ssoOffered(r *frame.Request) bool {
-	resp, _ := hizov1.NewSSOServiceClient(r.Conn).GetSSOStatus(r.Context(), &hizov1.GetSSOStatusRequest{})
-	return resp.GetEnabled()
-}
-
 // setLoginCookie sets a SameSite=Lax cookie, which is also sent when the provider redirects back.
 // An empty value deletes it.
 func setLoginCookie(w http.ResponseWriter, name, value string) {

@@ -27,5 +27,5 @@ func Register(h *frame.Handler) {
 
 	h.Dialog("audit-report", frame.Dialog{Template: "audit-report", Load: loadReportForm, Icon: "log"})
 	h.Action("/audit/report", frame.Action{Do: checkReportForm})
-	h.Raw("GET /audit/report", make(reportSlots, maxReports).download)
+	h.Raw("GET /audit/report", reporter{frame.NewSlots(maxReports)}.download)
 }

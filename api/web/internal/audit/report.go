@@ -106,15 +106,15 @@ func checkReportForm(r *frame.Request) (frame.Outcome, error) {
 	return frame.Outcome{Go: frame.URL("/audit/report", pairs...)}, err
 }
 
-// reportSlots is a semaphore for the creation of reports.
-type reportSlots chan struct{}
+// reporter creates reports.
+type reporter struct{ slots *frame.Slots }
 
-func (slots reportSlots) download(w http.ResponseWriter, r *frame.Request) error {
+func (p reporter) download(w http.ResponseWriter, r *frame.Request) error {
 	req, err := reportRequestOf(r)
 	if err != nil {
 		return err
 	}
-	collected, err := slots.collect(r, req)
+	collected, err := p.collect(r, req)
 	if err != nil {
 		return err
 	}
@@ -127,12 +127,14 @@ func (slots reportSlots) download(w http.ResponseWriter, r *frame.Request) error
 	return sendFile(w, name, content)
 }
 
-func (slots reportSlots) collect(r *frame.Request, req report.Request) (*report.Report, error) {
-	select {
-	case slots <- struct{}{}:
-		defer func() { <-slots }()
-		return report.Collect(r.Ctx, r.Conn, req)
-	case <-r.Ctx.Done():
-		return nil, r.Ctx.Err()
+func (p reporter) collect(r *frame.Request, req report.Request) (*report.Report, error) {
+	if err := r.Authenticate(); err != nil {
+		return nil, err
 	}
+	release, err := p.slots.Acquire(r.Ctx, r.Me.GetPrincipal())
+	if err != nil {
+		return nil, err
+	}
+	defer release()
+	return report.Collect(r.Ctx, r.Conn, req)
 }

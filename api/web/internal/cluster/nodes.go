@@ -154,12 +154,8 @@ func describeSchedule(s *hizov1.KeySchedule) string {
 }
 
 func describeSeconds(seconds int64) string {
-	const hour, day = 3600, 24 * 3600
-	switch {
-	case seconds%day == 0:
-		return frame.Plural(seconds/day, "day")
-	case seconds%hour == 0:
-		return frame.Plural(seconds/hour, "hour")
+	if seconds%frame.Hour == 0 {
+		return frame.Duration(seconds)
 	}
 	return display.Duration(seconds)
 }

@@ -8,6 +8,8 @@ import (
 	"net/url"
 	"strings"
 	"time"
+
+	"github.com/hizo/hizo/api/name"
 )
 
 // Action handles the submission of a form. The browser may retry a submission, and then sends the
@@ -99,7 +101,7 @@ func (r *Request) writeReply(out reply) {
 func (h *Handler) Action(path string, a Action) {
 	h.Raw("POST "+path, func(_ http.ResponseWriter, r *Request) error {
 		r.unattended = a.Public
-		if err := r.authenticate(); err != nil && !a.Public {
+		if err := r.Authenticate(); err != nil && !a.Public {
 			return err
 		}
 		out, err := a.Do(r)
@@ -154,4 +156,15 @@ func (r *Request) showOutcome(out Outcome) (err error) {
 		}
 	}
 	return r.writePage(http.StatusOK, "outcome", Page{Title: "Result", Data: view})
+}
+
+// OnSecret returns an action on the secret in the form field "name".
+func OnSecret(do func(*Request, name.Resource) (Outcome, error)) Action {
+	return Action{Do: func(r *Request) (Outcome, error) {
+		of, err := name.ParseResource(r.Get("name"))
+		if err != nil {
+			return Outcome{}, err
+		}
+		return do(r, of)
+	}}
 }

@@ -12,7 +12,6 @@ import (
 	"net/url"
 	"slices"
 	"strings"
-	"sync"
 	"sync/atomic"
 
 	"google.golang.org/grpc"
@@ -50,13 +49,9 @@ type Handler struct {
 	screens   map[string]Screen // keyed by URL path
 	dialogs   map[string]Dialog
 	cluster   atomic.Pointer[string] // the cluster's name, once it is known
-	renders   chan struct{}          // semaphore for rendering live screens
-	// publicRenders is a separate semaphore for screens that need no login, so that anonymous
-	// visitors cannot delay logged-in users.
-	publicRenders chan struct{}
-	// rendering has an entry for each user who holds or waits for a slot in `renders`. The entry's
-	// channel is closed when the user's render ends.
-	rendering sync.Map
+	renders   *Slots                 // for rendering live screens
+	// publicRenders is for screens that need no login, so that anonymous visitors cannot delay users.
+	publicRenders *Slots
 }
 
 // New returns a handler for requests to the host `name`, with the routes that the functions in
@@ -65,7 +60,7 @@ func New(conn grpc.ClientConnInterface, name string, logger *slog.Logger, areas 
 	h := &Handler{
 		name: name, logger: cmp.Or(logger, slog.New(slog.DiscardHandler)), conn: conn, mux: http.NewServeMux(),
 		templates: template.New(""), screens: map[string]Screen{}, dialogs: map[string]Dialog{},
-		renders: make(chan struct{}, maxRenders), publicRenders: make(chan struct{}, 1),
+		renders: NewSlots(maxRenders), publicRenders: NewSlots(1),
 	}
 	h.Templates(files, functions)
 	for _, register := range areas {

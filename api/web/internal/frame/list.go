@@ -159,3 +159,19 @@ func Paginate[T any](r *Request, all []T, t Table[T]) ([]T, *List) {
 func keep[T any](rows []T, match func(T) bool) []T {
 	return slices.DeleteFunc(slices.Clone(rows), func(row T) bool { return !match(row) })
 }
+
+// AllPages returns the items of all pages of a list. `get` returns the page after a cursor.
+func AllPages[P interface{ GetNext() string }, T any](
+	get func(after *string) (P, error), items func(P) []T,
+) (all []T, _ error) {
+	for after := ""; ; {
+		page, err := get(&after)
+		if err != nil {
+			return nil, err
+		}
+		all = append(all, items(page)...)
+		if after = page.GetNext(); after == "" {
+			return all, nil
+		}
+	}
+}

@@ -119,43 +119,19 @@ func pause(ctx context.Context, d time.Duration, wake <-chan struct{}) bool {
 	return ctx.Err() == nil
 }
 
-// lockUser waits until none of the user's other screens is being rendered. A user with many slow
-// screens thus occupies only one render slot, and cannot stop the updates of other users.
-func (h *Handler) lockUser(ctx context.Context, user string) (unlock func(), _ error) {
-	done := make(chan struct{})
-	for {
-		other, busy := h.rendering.LoadOrStore(user, done)
-		if !busy {
-			return func() { h.rendering.Delete(user); close(done) }, nil
-		}
-		select {
-		case <-other.(chan struct{}):
-		case <-ctx.Done():
-			return nil, ctx.Err()
-		}
-	}
-}
-
 // renderChanges renders the screen, and returns the parts that differ from those last sent.
 func (s *liveScreen) renderChanges(r *Request) (parts []any, err error) {
 	slots := r.h.renders
 	if s.Public {
 		slots = r.h.publicRenders
-	} else {
-		unlock, err := r.h.lockUser(r.Ctx, s.user)
-		if err != nil {
-			return nil, err
-		}
-		defer unlock()
 	}
-	select {
-	case slots <- struct{}{}:
-		defer func() { <-slots }()
-	case <-r.Ctx.Done():
-		return nil, r.Ctx.Err()
+	release, err := slots.Acquire(r.Ctx, s.user)
+	if err != nil {
+		return nil, err
 	}
+	defer release()
 	if !s.Public {
-		if err := r.authenticate(); err != nil {
+		if err := r.Authenticate(); err != nil {
 			return nil, err
 		}
 	}

@@ -7,13 +7,13 @@ import (
 	"io/fs"
 	"net/url"
 	"reflect"
-	"regexp"
 	"strings"
 	"text/template/parse"
 	"time"
 	"unicode"
 	"unicode/utf8"
 
+	"github.com/hizo/hizo/api/name"
 	"github.com/hizo/hizo/api/requestid"
 )
 
@@ -103,30 +103,12 @@ func queryOf(query url.Values) string {
 	return "?" + strings.ReplaceAll(query.Encode(), "%2F", "/")
 }
 
-var plainWord = regexp.MustCompile(`^[\w@%+:,./-][\w@%+=:,./-]*$`)
-
-// shellQuotes escapes text for use inside single quotes. Backslashes are escaped too, because the
-// fish shell interprets them even inside single quotes.
-var shellQuotes = strings.NewReplacer(`'`, `'\''`, `\`, `'\\'`)
-
-// replaceInvisible maps a non-printing character to U+FFFD. Shell quoting is not enough for such
-// characters, because a terminal treats a pasted control character as a keystroke.
-func replaceInvisible(c rune) rune {
-	if !unicode.IsGraphic(c) && c != '\n' {
-		return unicode.ReplacementChar
-	}
-	return c
-}
-
 // Command formats a command for users to paste into a POSIX shell. Arguments are quoted as needed,
 // because they may come from untrusted stored text or from a link.
 func Command(start string, args ...string) string {
 	words := []string{start}
 	for _, arg := range args {
-		if !plainWord.MatchString(arg) {
-			arg = "'" + shellQuotes.Replace(strings.Map(replaceInvisible, arg)) + "'"
-		}
-		words = append(words, arg)
+		words = append(words, name.ShellWord(arg))
 	}
 	return strings.Join(words, " ")
 }

@@ -88,6 +88,11 @@ func (r *Request) passkeyField() string {
 // Get returns a form field or query parameter, without surrounding white space.
 func (r *Request) Get(name string) string { return strings.TrimSpace(r.Form.Get(name)) }
 
+// TextArea returns the text of a text area, with the browser's CR LF converted to LF.
+func (r *Request) TextArea(name string) string {
+	return strings.ReplaceAll(r.PostForm.Get(name), "\r\n", "\n")
+}
+
 // wantsJSON reports whether the request comes from the page's script, which expects JSON instead of
 // HTML.
 func (r *Request) wantsJSON() bool { return r.Header.Get("Accept") == "application/json" }

@@ -44,7 +44,7 @@ func (h *Handler) Screen(path string, s Screen) {
 		if r.Live {
 			return r.stream(s)
 		}
-		if err := r.authenticate(); err != nil && !s.Public {
+		if err := r.Authenticate(); err != nil && !s.Public {
 			return r.redirectToLogin(err)
 		}
 		if r.wantsJSON() && r.Get(dialogParameter) != "" && r.Me != nil {

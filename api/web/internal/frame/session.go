@@ -36,9 +36,9 @@ func (r *Request) credentials() metadata.MD {
 	return md
 }
 
-// authenticate validates the session and sets r.Me. User actions extend the session; live updates
-// do not.
-func (r *Request) authenticate() (err error) {
+// Authenticate validates the session and sets r.Me. User actions extend the session; live updates
+// do not. Only Raw and Public handlers need to call it.
+func (r *Request) Authenticate() (err error) {
 	if r.session() == "" {
 		return errNoSession
 	}
@@ -71,4 +71,10 @@ func ceremonyOf(err error) *ceremony {
 		return &ceremony{Create: options}
 	}
 	return &ceremony{Get: options}
+}
+
+// SSOEnabled reports whether an identity provider is configured. The call is not audited.
+func (r *Request) SSOEnabled() bool {
+	resp, _ := hizov1.NewSSOServiceClient(r.Conn).GetSSOStatus(r.Context(), &hizov1.GetSSOStatusRequest{})
+	return resp.GetEnabled()
 }

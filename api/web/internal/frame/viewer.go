@@ -76,6 +76,14 @@ func (v Viewer) HasRoleAnywhere(roles ...string) bool {
 	})
 }
 
+// HasRoleHere reports whether the user has one of the roles in at least a part of the selected vault,
+// or of any vault if none is selected.
+func (v Viewer) HasRoleHere(roles ...string) bool {
+	return v.HasRole(roles...) || slices.ContainsFunc(v.Me.GetVaultRoles(), func(b *hizov1.RoleBinding) bool {
+		return (v.CurrentVault() == "" || b.Vault == v.CurrentVault()) && slices.Contains(roles, b.Role)
+	})
+}
+
 // IsWriterOf reports whether the user has the role Writer for a secret.
 func (v Viewer) IsWriterOf(secret name.Resource) bool {
 	return slices.ContainsFunc(v.Me.GetVaultRoles(), func(b *hizov1.RoleBinding) bool {

@@ -71,6 +71,7 @@ var wording = map[hizov1.Condition]struct{ title, fix string }{
 
 	hizov1.VaultQuotaReached:    {title: "Quota reached: @"},
 	hizov1.KeySharesUnconfirmed: {title: "Key shares are waiting for confirmation"},
+	hizov1.KeySharesReplaced:    {title: "Key shares were replaced"},
 	hizov1.KeyRotationStuck:     {title: "Key rotation is incomplete: @"},
 	hizov1.BackupNotConfigured:  {title: "Node @ has no backup destination"},
 	hizov1.BackupFailing:        {title: "Backups are failing"},

@@ -50,8 +50,8 @@ func load(r *frame.Request) (frame.Page, error) {
 		return frame.Page{}, err
 	}
 	v := &view{Viewer: r.Viewer, GetOverviewResponse: got, Looked: got.TimeUnix - got.TimeUnix%60}
-	v.Engineer = v.hasRoleHere(policy.SecurityEngineer)
-	v.Writes = got.Summary.VaultCount > 0 && v.hasRoleHere(policy.SecurityEngineer, policy.Writer)
+	v.Engineer = v.HasRoleHere(policy.SecurityEngineer)
+	v.Writes = got.Summary.VaultCount > 0 && v.HasRoleHere(policy.SecurityEngineer, policy.Writer)
 	v.Facts, v.Chart, v.Upcoming = v.facts(), newChart(got.Summary.Hours), v.upcoming()
 	// A live update changes only parts that the page has. So an open page shows that the last step is
 	// done, and the steps are gone when it is loaded again.
@@ -76,12 +76,6 @@ func load(r *frame.Request) (frame.Page, error) {
 		}
 	}
 	return frame.Page{Title: "Overview", Commands: v.commands(), Data: v}, nil
-}
-
-func (v *view) hasRoleHere(roles ...string) bool {
-	return v.HasRole(roles...) || slices.ContainsFunc(v.Roles(), func(b *hizov1.RoleBinding) bool {
-		return slices.Contains(roles, b.Role)
-	})
 }
 
 // Roles returns the user's roles in the selected vault, or in all vaults.

@@ -41,18 +41,16 @@ func (b binding) Command() string {
 }
 
 func listIssuers(r *frame.Request) ([]*hizov1.Issuer, error) {
-	return allPages(func(after string) ([]*hizov1.Issuer, string, error) {
-		page, err := hizov1.NewIssuerServiceClient(r.Conn).ListIssuers(r.Ctx, &hizov1.ListIssuersRequest{After: &after})
-		return page.GetIssuers(), page.GetNext(), err
-	})
+	return frame.AllPages(func(after *string) (*hizov1.ListIssuersResponse, error) {
+		return hizov1.NewIssuerServiceClient(r.Conn).ListIssuers(r.Ctx, &hizov1.ListIssuersRequest{After: after})
+	}, (*hizov1.ListIssuersResponse).GetIssuers)
 }
 
 func listBindings(r *frame.Request, vault string) ([]*hizov1.Binding, error) {
-	return allPages(func(after string) ([]*hizov1.Binding, string, error) {
-		page, err := hizov1.NewIssuerServiceClient(r.Conn).ListBindings(r.Ctx,
-			&hizov1.ListBindingsRequest{Vault: vault, After: &after})
-		return page.GetBindings(), page.GetNext(), err
-	})
+	return frame.AllPages(func(after *string) (*hizov1.ListBindingsResponse, error) {
+		return hizov1.NewIssuerServiceClient(r.Conn).ListBindings(r.Ctx,
+			&hizov1.ListBindingsRequest{Vault: vault, After: after})
+	}, (*hizov1.ListBindingsResponse).GetBindings)
 }
 
 // bindingsByWorkload returns the bindings of a vault, keyed by the workload's VAULT/NAME.

@@ -74,22 +74,22 @@ var pipelineTable = frame.Table[*pipelineRow]{
 	},
 }
 
-func listPipelines(r *frame.Request, vault string) ([]*pipelineRow, error) {
-	return allPages(func(after string) (rows []*pipelineRow, next string, _ error) {
-		page, err := hizov1.NewPipelineServiceClient(r.Conn).ListPipelines(r.Ctx,
-			&hizov1.ListPipelinesRequest{Vault: vault, After: after})
+func listPipelines(r *frame.Request, vault string) (rows []*pipelineRow, _ error) {
+	for req := (&hizov1.ListPipelinesRequest{Vault: vault}); ; req.After = rows[len(rows)-1].ID {
+		page, err := hizov1.NewPipelineServiceClient(r.Conn).ListPipelines(r.Ctx, req)
 		for _, p := range page.GetItems() {
-			if rows = append(rows, &pipelineRow{ListPipelinesResponse_Item: p, ID: p.Vault + "/" + p.Name}); page.More {
-				next = p.Vault + "/" + p.Name
-			}
+			rows = append(rows, &pipelineRow{ListPipelinesResponse_Item: p, ID: p.Vault + "/" + p.Name})
 		}
-		return rows, next, err
-	})
+		if !page.GetMore() || len(page.GetItems()) == 0 {
+			return rows, err
+		}
+	}
 }
 
 func loadPipelines(r *frame.Request) (frame.Page, error) {
 	v := pipelinesView{viewer: viewer{r.Viewer}}
-	v.Creates, v.OnlyRuns = v.creates(policy.SecurityEngineer, policy.PipelineOwner), !v.creates(pipelineReaders...)
+	v.Creates = r.HasRoleHere(policy.SecurityEngineer, policy.PipelineOwner)
+	v.OnlyRuns = !r.HasRoleHere(pipelineReaders...)
 	all, err := listPipelines(r, r.CurrentVault())
 	if err != nil && (!v.OnlyRuns || !frame.IsDenied(err)) {
 		return frame.Page{}, err

@@ -14,6 +14,7 @@ import (
 	"github.com/hizo/hizo/api/name"
 	"github.com/hizo/hizo/api/policy"
 	"github.com/hizo/hizo/api/web/internal/frame"
+	"github.com/hizo/hizo/fsm"
 )
 
 // keyOf returns what identifies a variable in its pipeline: its name, or its wildcard reference.
@@ -105,6 +106,8 @@ func readVariables(r *frame.Request) (list []*hizov1.PipelineVariable, _ error) 
 	add := func(field, variable, reference string) error {
 		variable = cmp.Or(variable, suggestVariable(reference))
 		switch _, err := name.Variable(variable); {
+		case len(list) == fsm.MaxPipelineVariables:
+			return frame.InvalidField(field, fmt.Sprintf("A pipeline has at most %d variables.", len(list)))
 		case name.IsAllFields(reference):
 			variable = name.AllFields
 		case err != nil:
@@ -118,8 +121,12 @@ func readVariables(r *frame.Request) (list []*hizov1.PipelineVariable, _ error) 
 		list = append(list, &hizov1.PipelineVariable{Name: variable, Reference: reference})
 		return nil
 	}
+	secret, invalid := name.ParseResource(r.Get("secret"))
 	for _, field := range r.PostForm["field"] {
-		if err := add("as."+field, r.Get("as."+field), name.Scheme+r.Get("secret")+"#"+field); err != nil {
+		if invalid != nil { // each reference would hold a copy of any text
+			return nil, frame.InvalidField("secret", "Select a secret.")
+		}
+		if err := add("as."+field, r.Get("as."+field), name.Scheme+secret.String()+"#"+field); err != nil {
 			return nil, err
 		}
 	}

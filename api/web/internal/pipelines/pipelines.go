@@ -70,12 +70,6 @@ func (v viewer) Owns(pipeline string) bool {
 	return v.HasRoleIn(name.VaultOf(pipeline), policy.SecurityEngineer, policy.PipelineOwner)
 }
 
-// creates reports whether the user has one of the roles in the selected vault, or in any vault if
-// none is selected.
-func (v viewer) creates(roles ...string) bool {
-	return v.HasRoleIn(v.CurrentVault(), roles...) || v.CurrentVault() == "" && v.HasRoleAnywhere(roles...)
-}
-
 // Short returns an object's name, VAULT/NAME, without the vault.
 func (viewer) Short(object string) string { return withoutVault(object) }
 
@@ -152,16 +146,6 @@ func created(r *frame.Request, object, address string, err error) (frame.Outcome
 	return frame.Outcome{
 		Message: "Created the " + object + ".", Block: "pipelines-incomplete", Data: incomplete{problem, address},
 	}, nil
-}
-
-// allPages collects the items of a list. fetch returns one page, and the cursor of the next page or "".
-func allPages[T any](fetch func(after string) ([]T, string, error)) (all []T, _ error) {
-	for after := ""; ; {
-		items, next, err := fetch(after)
-		if all, after = append(all, items...), next; err != nil || next == "" {
-			return all, err
-		}
-	}
 }
 
 // commandInVault returns a CLI command whose optional argument is a vault.

@@ -47,11 +47,10 @@ var workloadTable = frame.Table[*workloadRow]{
 
 // listWorkloads returns workloads with their pipelines, but without their bindings.
 func listWorkloads(r *frame.Request, vault string) (rows []*workloadRow, _ error) {
-	workloads, err := allPages(func(after string) ([]*hizov1.Identity, string, error) {
-		page, err := hizov1.NewIdentityServiceClient(r.Conn).ListWorkloads(r.Ctx,
-			&hizov1.ListIdentitiesRequest{Vault: vault, After: &after})
-		return page.GetIdentities(), page.GetNext(), err
-	})
+	workloads, err := frame.AllPages(func(after *string) (*hizov1.ListIdentitiesResponse, error) {
+		return hizov1.NewIdentityServiceClient(r.Conn).ListWorkloads(r.Ctx,
+			&hizov1.ListIdentitiesRequest{Vault: vault, After: after})
+	}, (*hizov1.ListIdentitiesResponse).GetIdentities)
 	if err != nil {
 		return nil, err
 	}
@@ -90,7 +89,7 @@ func loadWorkloads(r *frame.Request) (frame.Page, error) {
 		w.Bindings = bindings[w.ID]
 	}
 	v := workloadsView{viewer: viewer{r.Viewer}, Count: len(all)}
-	v.Creates = v.creates(policy.SecurityEngineer)
+	v.Creates = r.HasRoleHere(policy.SecurityEngineer)
 	v.Rows, v.List = frame.Paginate(r, all, workloadTable)
 	return frame.Page{Title: "Workloads", Data: v, Commands: []string{
 		commandInVault("hizo workload list", r.CurrentVault()),

@@ -161,18 +161,14 @@ func loadLeases(r *frame.Request) (frame.Page, error) {
 }
 
 func listRoles(r *frame.Request) (roles []leaseRole, _ error) {
-	for req := (&hizov1.ListLeaseRolesRequest{Vault: r.CurrentVault()}); ; {
-		page, err := hizov1.NewLeaseServiceClient(r.Conn).ListRoles(r.Ctx, req)
-		if err != nil {
-			return nil, err
-		}
-		for _, role := range page.Roles {
-			roles = append(roles, leaseRole{role, r.Viewer})
-		}
-		if req.After = &page.Next; page.Next == "" {
-			return roles, nil
-		}
+	all, err := frame.AllPages(func(after *string) (*hizov1.ListLeaseRolesResponse, error) {
+		return hizov1.NewLeaseServiceClient(r.Conn).ListRoles(r.Ctx,
+			&hizov1.ListLeaseRolesRequest{Vault: r.CurrentVault(), After: after})
+	}, (*hizov1.ListLeaseRolesResponse).GetRoles)
+	for _, role := range all {
+		roles = append(roles, leaseRole{role, r.Viewer})
 	}
+	return roles, err
 }
 
 // listLeases returns the leases of a role, or of all roles if `role` is "".

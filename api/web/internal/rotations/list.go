@@ -77,7 +77,7 @@ func (r rotation) Interval() string {
 	if r.Cron != "" {
 		return ""
 	}
-	return formatInterval(r.EverySeconds)
+	return frame.Interval(r.EverySeconds)
 }
 
 // problem is the cause of a rotation's state, and the action that can fix it.

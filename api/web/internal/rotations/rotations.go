@@ -18,18 +18,18 @@ var files embed.FS
 
 // Register adds the package's screens, dialogs and actions to h.
 func Register(h *frame.Handler) {
-	h.Templates(files, template.FuncMap{"rotationsDuration": formatDuration, "rotationsSentence": sentence})
+	h.Templates(files, template.FuncMap{"rotationsDuration": frame.Duration, "rotationsSentence": sentence})
 
 	h.Screen("/rotations", frame.Screen{Template: "rotations", Load: loadList, Live: true})
 	h.Dialog("rotation", frame.Dialog{Template: "rotations-settings", Load: loadSettings, Icon: "rot", Class: "wide"})
 	h.Action("/rotations/dry-run", frame.Action{Do: dryRun})
 	h.Action("/rotations/configure", frame.Action{Do: save})
 	h.Dialog("rotate", frame.Dialog{Template: "rotations-rotate", Load: loadRotate, Icon: "rot"})
-	h.Action("/rotations/run", frame.Action{Do: run})
-	h.Action("/rotations/pause", frame.Action{Do: pause})
-	h.Action("/rotations/resume", frame.Action{Do: resume})
+	h.Action("/rotations/run", frame.OnSecret(run))
+	h.Action("/rotations/pause", frame.OnSecret(pause))
+	h.Action("/rotations/resume", frame.OnSecret(resume))
 	h.Dialog("remove-rotation", frame.Dialog{Template: "rotations-remove", Load: loadRemove, Icon: "trash"})
-	h.Action("/rotations/remove", frame.Action{Do: remove})
+	h.Action("/rotations/remove", frame.OnSecret(remove))
 
 	h.Screen("/leases", frame.Screen{Template: "rotations-leases", Load: loadLeases, Live: true})
 	h.Dialog("revoke-lease", frame.Dialog{Template: "rotations-revoke", Load: loadRevoke, Icon: "ban"})

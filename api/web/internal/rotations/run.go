@@ -42,11 +42,7 @@ func loadRemove(r *frame.Request) (frame.Page, error) {
 	})
 }
 
-func run(r *frame.Request) (frame.Outcome, error) {
-	of, err := name.ParseResource(r.Get("name"))
-	if err != nil {
-		return frame.Outcome{}, err
-	}
+func run(r *frame.Request, of name.Resource) (frame.Outcome, error) {
 	before, _ := getRotation(r, of) // the call below reports the error, and audits a denial as an attempted rotation
 	rotations := hizov1.NewRotationServiceClient(r.Conn)
 	start := rotations.Run
@@ -67,30 +63,21 @@ func run(r *frame.Request) (frame.Outcome, error) {
 	return frame.Outcome{Message: fmt.Sprintf(format, started.GetAttempt(), of)}, err
 }
 
-func pause(r *frame.Request) (frame.Outcome, error) {
-	of, err := name.ParseResource(r.Get("name"))
-	if err == nil {
-		_, err = hizov1.NewRotationServiceClient(r.Conn).Pause(r.Ctx,
-			&hizov1.RotationRequest{Vault: of.Vault, Path: of.Path})
-	}
+func pause(r *frame.Request, of name.Resource) (frame.Outcome, error) {
+	_, err := hizov1.NewRotationServiceClient(r.Conn).Pause(r.Ctx,
+		&hizov1.RotationRequest{Vault: of.Vault, Path: of.Path})
 	message := fmt.Sprintf("The schedule of %s is paused. A rotation in progress continues.", of)
 	return frame.Outcome{Message: message}, err
 }
 
-func resume(r *frame.Request) (frame.Outcome, error) {
-	of, err := name.ParseResource(r.Get("name"))
-	if err == nil {
-		_, err = hizov1.NewRotationServiceClient(r.Conn).Resume(r.Ctx,
-			&hizov1.RotationRequest{Vault: of.Vault, Path: of.Path})
-	}
+func resume(r *frame.Request, of name.Resource) (frame.Outcome, error) {
+	_, err := hizov1.NewRotationServiceClient(r.Conn).Resume(r.Ctx,
+		&hizov1.RotationRequest{Vault: of.Vault, Path: of.Path})
 	return frame.Outcome{Message: fmt.Sprintf("The schedule of %s is resumed.", of)}, err
 }
 
-func remove(r *frame.Request) (frame.Outcome, error) {
-	of, err := name.ParseResource(r.Get("name"))
-	if err == nil {
-		_, err = hizov1.NewRotationServiceClient(r.Conn).Delete(r.Ctx,
-			&hizov1.DeleteRotationRequest{Vault: of.Vault, Path: of.Path, Force: r.Get("force") != ""})
-	}
+func remove(r *frame.Request, of name.Resource) (frame.Outcome, error) {
+	_, err := hizov1.NewRotationServiceClient(r.Conn).Delete(r.Ctx,
+		&hizov1.DeleteRotationRequest{Vault: of.Vault, Path: of.Path, Force: r.Get("force") != ""})
 	return frame.Outcome{Message: fmt.Sprintf("The rotation of %s is removed.", of)}, err
 }

@@ -117,7 +117,7 @@ func setCommand(secret string, req *hizov1.SetRotationRequest, stored []string) 
 	if req.Cron != "" {
 		args = append(args, "--cron", req.Cron)
 	} else {
-		args = append(args, "--every", durationFlag(req.EverySeconds))
+		args = append(args, "--every", frame.DurationFlag(req.EverySeconds))
 	}
 	if req.Zone != "" {
 		args = append(args, "--tz", req.Zone)
@@ -125,14 +125,14 @@ func setCommand(secret string, req *hizov1.SetRotationRequest, stored []string) 
 	if req.Window != "" {
 		args = append(args, "--window", req.Window)
 	}
-	args = append(args, "--grace", durationFlag(req.GraceSeconds))
+	args = append(args, "--grace", frame.DurationFlag(req.GraceSeconds))
 	if req.WaitForConsumers {
 		args = append(args, "--wait-for-consumers")
 	} else {
 		args = append(args, "--wait-for-consumers=false")
 	}
 	if req.DeadlineSeconds != 0 {
-		args = append(args, "--deadline", durationFlag(req.DeadlineSeconds))
+		args = append(args, "--deadline", frame.DurationFlag(req.DeadlineSeconds))
 	}
 	if req.RevokeIssued {
 		args = append(args, "--revoke-issued")

@@ -130,11 +130,11 @@ func (v *settingsView) addSchedule() {
 	if c.OneValue && !c.RevokeIssued { // the server has set it to 0, which would be a bad choice for another mode
 		grace = 10 * minute
 	}
-	v.Intervals = durationOptions(cmp.Or(c.EverySeconds, -1), formatInterval,
+	v.Intervals = durationOptions(cmp.Or(c.EverySeconds, -1), frame.Interval,
 		hour, 12*hour, day, 7*day, 14*day, 30*day, 60*day, 90*day, 180*day)
 	v.Intervals = append(v.Intervals, selectOption{"cron", "Cron expression", c.Cron != ""})
-	v.Graces = durationOptions(grace, formatDuration, 0, minute, 10*minute, hour, 6*hour, day, 7*day)
-	v.Limits = durationOptions(cmp.Or(c.DeadlineSeconds, day), formatDuration, hour, 6*hour, day, 3*day, 7*day, 30*day)
+	v.Graces = durationOptions(grace, frame.Duration, 0, minute, 10*minute, hour, 6*hour, day, 7*day)
+	v.Limits = durationOptions(cmp.Or(c.DeadlineSeconds, day), frame.Duration, hour, 6*hour, day, 3*day, 7*day, 30*day)
 }
 
 // settingsOf returns the request that would store a rotation's settings again.

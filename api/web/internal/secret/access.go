@@ -239,7 +239,7 @@ func testPolicy(r *frame.Request, of name.Resource) (frame.Outcome, error) {
 		return frame.Outcome{}, frame.OnField("policy", err)
 	}
 	who, err := policies.Who(r.Ctx,
-		&hizov1.WhoCanRequest{Resource: d.Name, DraftName: d.Policy, DraftText: textArea(r, "text")})
+		&hizov1.WhoCanRequest{Resource: d.Name, DraftName: d.Policy, DraftText: r.TextArea("text")})
 	if err != nil {
 		return frame.Outcome{}, frame.OnField("text", err)
 	}
@@ -269,10 +269,10 @@ func putPolicy(r *frame.Request, _ name.Resource) (frame.Outcome, error) {
 	if err != nil {
 		return frame.Outcome{}, err
 	}
-	if stored != r.Get("replaces") && stored != digestOf(textArea(r, "text")) { // the latter is a retry
+	if stored != r.Get("replaces") && stored != digestOf(r.TextArea("text")) { // the latter is a retry
 		return frame.Outcome{}, apierror.Conflict("The stored policy has changed since the test. Test your text again.")
 	}
 	p, err := hizov1.NewPolicyServiceClient(r.Conn).PutPolicy(r.Ctx,
-		&hizov1.PutPolicyRequest{Name: r.Get("policy"), Text: textArea(r, "text")})
+		&hizov1.PutPolicyRequest{Name: r.Get("policy"), Text: r.TextArea("text")})
 	return frame.Outcome{Message: "The policy `" + p.GetName() + "` is saved."}, err
 }

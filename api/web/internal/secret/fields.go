@@ -232,7 +232,7 @@ func setField(r *frame.Request, of name.Resource) (out frame.Outcome, _ error) {
 			return *question, nil
 		}
 	}
-	text, question := r.ConfirmValue(field, textArea(r, "value"))
+	text, question := r.ConfirmValue(field, r.TextArea("value"))
 	if question != nil {
 		return *question, nil
 	}

@@ -46,13 +46,7 @@ func Register(h *frame.Handler) {
 		"delete": deleteSecret, "version": changeVersion, "revoke": revokeAccess, "draft": testPolicy,
 		"policy": putPolicy,
 	} {
-		h.Action("/secret/"+path, frame.Action{Do: func(r *frame.Request) (frame.Outcome, error) {
-			of, err := name.ParseResource(r.Get("name"))
-			if err != nil {
-				return frame.Outcome{}, err
-			}
-			return do(r, of)
-		}})
+		h.Action("/secret/"+path, frame.OnSecret(do))
 	}
 }
 
@@ -216,11 +210,6 @@ func principalURL(v frame.Viewer, principal string) string {
 		return frame.URL("/workload", "name", who.Name)
 	}
 	return ""
-}
-
-// textArea returns the text of a text area, with the browser's CR LF converted to LF.
-func textArea(r *frame.Request, field string) string {
-	return strings.ReplaceAll(r.PostForm.Get(field), "\r\n", "\n")
 }
 
 func loadEdit(_ *frame.Request, s *secret) (frame.Page, error) {

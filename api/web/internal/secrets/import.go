@@ -21,6 +21,16 @@ import (
 	"github.com/hizo/hizo/api/web/internal/frame"
 )
 
+const (
+	maxImports = 2 // files that a node parses at the same time; each can expand to several MiB
+	// maxSpellingPairs is the number of pairs of a new and a stored name above which the preview does not
+	// compare their spelling.
+	maxSpellingPairs = 10_000
+)
+
+// importer handles the forms that import a file.
+type importer struct{ slots *frame.Slots }
+
 func loadImport(r *frame.Request) (frame.Page, error) {
 	view, err := loadDestination(r)
 	return frame.Page{Title: "Import a .env file", Data: view, Commands: []string{
@@ -91,8 +101,27 @@ func (p *importPlan) parseFile(text string) (lines map[string]int, _ error) {
 	return lines, nil
 }
 
-// planImport plans the import of the form's file into a version of a secret.
-func planImport(r *frame.Request, secret name.Resource, version uint32) (*importPlan, error) {
+// openDestination returns the secret that the form names, and its current version, or 0. Its RPC
+// authorizes the user, so it must precede any work on the file.
+func openDestination(r *frame.Request) (secret name.Resource, current uint32, err error) {
+	if secret, err = readDestination(r); err != nil {
+		return secret, 0, err
+	}
+	versions, err := hizov1.NewSecretServiceClient(r.Conn).Versions(r.Ctx,
+		&hizov1.VersionsRequest{Vault: secret.Vault, Path: secret.Path})
+	if status.Code(err) == codes.NotFound {
+		err = nil
+	}
+	return secret, versions.GetCurrent(), err
+}
+
+// plan plans the import of the form's file into a version of a secret.
+func (im importer) plan(r *frame.Request, secret name.Resource, version uint32) (*importPlan, error) {
+	release, err := im.slots.Acquire(r.Ctx, r.Me.GetPrincipal())
+	if err != nil {
+		return nil, err
+	}
+	defer release()
 	p := &importPlan{Secret: secret, Version: version}
 	lines, err := p.parseFile(r.PostForm.Get("file"))
 	if err != nil {
@@ -152,9 +181,11 @@ func (p *importPlan) warningsFor(f importplan.Field) (warnings []string) {
 	case text != strings.TrimSpace(text):
 		warnings = append(warnings, "the value starts or ends with white space, which is kept")
 	}
-	others := slices.DeleteFunc(slices.Clone(p.stored), func(s string) bool { return p.content.Fields[s] != nil })
-	if similar := frame.SimilarField(f.Name, others); f.Action == importplan.Add && similar != "" {
-		warnings = append(warnings, "the secret already has `"+similar+"`: check the spelling")
+	if f.Action == importplan.Add && len(p.content.Fields)*len(p.stored) <= maxSpellingPairs {
+		others := slices.DeleteFunc(slices.Clone(p.stored), func(s string) bool { return p.content.Fields[s] != nil })
+		if similar := frame.SimilarField(f.Name, others); similar != "" {
+			warnings = append(warnings, "the secret already has `"+similar+"`: check the spelling")
+		}
 	}
 	for _, skipped := range p.Variables.Skipped {
 		if skipped.Field == f.Name {
@@ -167,29 +198,24 @@ func (p *importPlan) warningsFor(f importplan.Field) (warnings []string) {
 	return warnings
 }
 
-func previewImport(r *frame.Request) (none frame.Outcome, _ error) {
-	secret, err := readDestination(r)
+func (im importer) preview(r *frame.Request) (none frame.Outcome, _ error) {
+	secret, current, err := openDestination(r)
 	if err != nil {
 		return none, err
 	}
-	versions, err := hizov1.NewSecretServiceClient(r.Conn).Versions(r.Ctx,
-		&hizov1.VersionsRequest{Vault: secret.Vault, Path: secret.Path})
-	if err != nil && status.Code(err) != codes.NotFound {
-		return none, err
-	}
-	plan, err := planImport(r, secret, versions.GetCurrent())
+	plan, err := im.plan(r, secret, current)
 	return frame.Outcome{Block: "secrets-preview", Data: plan}, err
 }
 
-// applyImport changes the version that the preview has shown, and fails if that is no longer current.
+// apply changes the version that the preview has shown, and fails if that is no longer current.
 // This also makes a resubmitted form repeat the same requests, which are then applied only once.
-func applyImport(r *frame.Request) (none frame.Outcome, _ error) {
-	secret, err := readDestination(r)
+func (im importer) apply(r *frame.Request) (none frame.Outcome, _ error) {
+	secret, _, err := openDestination(r)
 	if err != nil {
 		return none, err
 	}
 	version, _ := strconv.ParseUint(r.Get("version"), 10, 32) // without a preview, the secret must be new
-	p, err := planImport(r, secret, uint32(version))
+	p, err := im.plan(r, secret, uint32(version))
 	if err != nil {
 		return none, err
 	}

@@ -44,11 +44,8 @@ func loadList(r *frame.Request) (frame.Page, error) {
 	counts := found.GetCounts()
 	view := listView{
 		Viewer: r.Viewer, List: list, Vault: vault, Total: counts["all"], Listable: found.GetListable(),
-		Writes:  r.HasRoleAnywhere(writers...),
-		Reviews: r.HasRoleAnywhere(policy.SecurityEngineer, policy.Auditor),
-	}
-	if vault != "" {
-		view.Writes, view.Reviews = view.Listable && writesIn(r, vault), r.Sees(vault)
+		Writes:  r.HasRoleHere(writers...) && (vault == "" || found.GetListable()),
+		Reviews: r.HasRoleHere(policy.SecurityEngineer, policy.Auditor),
 	}
 	list.Offset, list.Partial = int(found.GetOffset()), found.GetPartial()
 	list.Total = int(counts[cmp.Or(list.Filter, "all")])
@@ -72,14 +69,4 @@ func loadList(r *frame.Request) (frame.Page, error) {
 		commands[0] = frame.Command("hizo secret list", vault)
 	}
 	return frame.Page{Title: "Secrets", Commands: commands, Data: view}, nil
-}
-
-// writesIn reports whether the user can store secrets in at least a part of a vault.
-func writesIn(r *frame.Request, vault string) bool {
-	for _, b := range r.Me.GetVaultRoles() {
-		if b.GetVault() == vault && b.GetRole() == policy.Writer {
-			return true
-		}
-	}
-	return r.HasRoleIn(vault, writers...)
 }

@@ -43,7 +43,8 @@ func newRow(r *frame.Request, item *hizov1.FindSecretsResponse_Item, reviews boo
 		Reviews: reviews, Rotation: item.GetRotation(), Schedule: scheduleOf(item.GetRotation()),
 		Consumers: item.GetConsumers(), Expires: item.GetExpiresUnix(), ExpiringField: item.GetExpiringField(),
 		Expiring: item.GetExpiring(), Expired: item.GetExpiring() && item.GetExpiresUnix() <= now.Unix(),
-		Used: item.GetLastUsedUnix(), UsedLately: now.Unix()-item.GetLastUsedUnix() < day, Unused: item.GetUnused(),
+		Used: item.GetLastUsedUnix(), UsedLately: now.Unix()-item.GetLastUsedUnix() < frame.Day,
+		Unused: item.GetUnused(),
 	}
 	if r.CurrentVault() == "" {
 		out.Prefix = secret.Vault + "/"
@@ -67,30 +68,15 @@ var icons = map[string]string{
 	"postgresql": "db", "mariadb": "db", "mysql": "db", "redis": "db", "rabbitmq": "db", "s3": "save",
 }
 
-const minute, hour, day = 60, 3600, 86400 // in seconds
-
 // scheduleOf says how often a secret rotates.
 func scheduleOf(rotation *hizov1.FindSecretsResponse_Rotation) string {
-	switch every := rotation.GetEverySeconds(); {
+	switch {
 	case rotation.GetTarget() == "":
 		return ""
 	case rotation.GetCron() != "":
 		return "Scheduled"
-	case every == 0:
+	case rotation.GetEverySeconds() == 0:
 		return "On demand"
-	case every == hour:
-		return "Hourly"
-	case every == day:
-		return "Daily"
-	case every == 7*day:
-		return "Weekly"
-	case every%day == 0:
-		return "Every " + frame.Plural(every/day, "day")
-	case every%hour == 0:
-		return "Every " + frame.Plural(every/hour, "hour")
-	case every%minute == 0:
-		return "Every " + frame.Plural(every/minute, "minute")
-	default:
-		return "Every " + frame.Plural(every, "second")
 	}
+	return frame.Interval(rotation.GetEverySeconds())
 }

@@ -22,8 +22,9 @@ func Register(h *frame.Handler) {
 	h.Dialog("new-secret", frame.Dialog{Template: "secrets-new", Load: loadNew, Icon: "key", Class: "medium"})
 	h.Dialog("import", frame.Dialog{Template: "secrets-import", Load: loadImport, Icon: "up", Class: "medium"})
 	h.Action("/secrets/create", frame.Action{Do: create})
-	h.Action("/secrets/import/preview", frame.Action{Do: previewImport})
-	h.Action("/secrets/import", frame.Action{Do: applyImport})
+	imports := importer{frame.NewSlots(maxImports)}
+	h.Action("/secrets/import/preview", frame.Action{Do: imports.preview})
+	h.Action("/secrets/import", frame.Action{Do: imports.apply})
 }
 
 // writers are the roles that store secrets.

@@ -13,6 +13,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/hizo/hizo/chaos/testbed"
 	"github.com/hizo/hizo/transport/freeport"
 )
 
@@ -142,14 +143,7 @@ func (v *Vault) Admin(ctx context.Context, path string, in, out any) error {
 func retry(ctx context.Context, step func() error) error {
 	ctx, cancel := context.WithTimeout(ctx, 3*time.Minute)
 	defer cancel()
-	for err := step(); err != nil; err = step() {
-		select {
-		case <-ctx.Done():
-			return err
-		case <-time.After(200 * time.Millisecond):
-		}
-	}
-	return nil
+	return testbed.Await(ctx, "Vault accepts the call", func(context.Context) error { return step() })
 }
 
 // CallVault POSTs the `in` argument as JSON, or sends a GET if `in` is nil. If `out` is not nil,

@@ -26,19 +26,14 @@ import (
 	"maps"
 	"net/http"
 	"os"
-	"os/exec"
 	"slices"
 	"strings"
 	"sync"
-	"syscall"
 	"time"
 
 	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/cmd/hizo/internal/broker"
-	"github.com/hizo/hizo/cmd/hizo/internal/child"
-	"github.com/hizo/hizo/cmd/hizo/internal/supervise"
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
-	"github.com/hizo/hizo/cmd/internal/daemon"
 )
 
 // Agent delivers secrets to the files, the command and the sockets that its Config names.
@@ -99,7 +94,7 @@ func New(opts Options) (*Agent, error) {
 	}
 	a := &Agent{
 		environ: opts.Environ, cluster: opts.Cluster, id: opts.ID,
-		cfg: opts.Config, source: opts.Source, log: opts.Log,
+		cfg: opts.Config, log: opts.Log,
 		used: make(chan map[string]uint32, 1), inUse: map[string]map[string]uint32{},
 	}
 	a.retry.First = firstRetry
@@ -211,12 +206,6 @@ func (a *Agent) canWaitForFiles(set *values.Set) bool {
 	})
 }
 
-// commandMustWait reports whether a variable or a file is missing for the command's first start.
-func (a *Agent) commandMustWait(set *values.Set) bool {
-	return a.cfg.Command != nil && (len(a.cfg.Command.usedValues(set).Unavailable) > 0 ||
-		slices.ContainsFunc(a.files, func(f *file) bool { return f.failure != nil }))
-}
-
 // follow is the agent's main loop. It delivers each new set of values that arrives on `news`; `set`
 // holds the values that were already delivered. The loop never waits for another process, so that
 // the agent reacts immediately if the cluster denies access.
@@ -261,22 +250,6 @@ func (a *Agent) follow(ctx context.Context, set *values.Set, news <-chan *values
 	}
 }
 
-// startCommand starts the command, and returns a channel for its outcome. It returns nil if there
-// is no command.
-func (a *Agent) startCommand(ctx context.Context, set *values.Set) chan result {
-	if a.cfg.Command == nil {
-		return nil
-	}
-	a.updates = make(chan *values.Set, 1)
-	// Pass the initial values through a channel, like the later ones. A variable that the goroutine
-	// captured would keep them in memory.
-	first, ended := make(chan *values.Set, 1), make(chan result, 1)
-	first <- a.cfg.Command.usedValues(set)
-	a.recordUse("command", a.cfg.Command.usedValues(set).Versions())
-	go func() { ended <- a.runCommand(ctx, <-first) }()
-	return ended
-}
-
 func (a *Agent) logFailure(err error) {
 	if err != nil {
 		a.log.Error("some outputs could not be updated", slog.Any("error", err))
@@ -306,10 +279,12 @@ func (a *Agent) listen() (err error) {
 			return err
 		}
 		a.servers = append(a.servers, server)
-		a.setenv(environ...)
+		for key, value := range environ {
+			a.environ = values.Setenv(a.environ, key, value)
+		}
 	}
 	if a.cfg.Socket != nil {
-		a.setenv("HIZO_AGENT=" + a.cfg.Socket.Path)
+		a.environ = values.Setenv(a.environ, "HIZO_AGENT", a.cfg.Socket.Path)
 		a.socket, err = listen(*a.cfg.Socket, a.processes, a.log)
 	}
 	return err
@@ -321,17 +296,6 @@ func (a *Agent) closeServers() {
 	}
 	if a.socket != nil {
 		a.socket.close()
-	}
-}
-
-// setenv adds NAME=VALUE entries to the command's environment.
-func (a *Agent) setenv(entries ...string) {
-	for _, entry := range entries {
-		key, _, _ := strings.Cut(entry, "=")
-		others := slices.DeleteFunc(slices.Clone(a.environ), func(e string) bool {
-			return strings.HasPrefix(e, key+"=")
-		})
-		a.environ = append(others, entry)
 	}
 }
 
@@ -366,63 +330,6 @@ func (a *Agent) fetchInitial(ctx context.Context) (*values.Set, time.Time, error
 		}
 		if !values.Sleep(ctx, pause) {
 			return nil, time.Time{}, context.Cause(ctx)
-		}
-	}
-}
-
-// loadCache returns the cached values and their expiry, after a fetch has failed with fetchErr. If
-// that fetch was partial, its values replace those of an existing cache, which may have been
-// removed or destroyed since. They never create a cache, so a first start needs all values.
-func (a *Agent) loadCache(fetchErr error) (*values.Set, time.Time, error) {
-	if a.cache == nil {
-		return nil, time.Time{}, errNoCache
-	}
-	set, until, err := a.cache.load()
-	partial, ok := errors.AsType[*values.PartialError](fetchErr)
-	if err != nil || !ok {
-		return set, until, err
-	}
-	set.Wipe()
-	if err := a.updateCache(partial.Set); err != nil {
-		return nil, time.Time{}, err
-	}
-	return a.cache.load()
-}
-
-// updateCache writes new values to the disk cache. If the cluster has denied access to the values,
-// it removes the cache instead.
-func (a *Agent) updateCache(set *values.Set) error {
-	if a.cache == nil {
-		return nil
-	}
-	if set.Offline == 0 && set.Denied == nil {
-		a.log.Warn("nothing is cached: the pipeline does not allow it (hizo pipeline set --offline)")
-	}
-	if err := a.cache.store(set); err != nil {
-		return fmt.Errorf("cannot cache the values: %w", err)
-	}
-	return nil
-}
-
-// keepCache applies each set of values to the cache, until ctx is done and no set is waiting. It is
-// the cache's only writer after startup, so an older write never overtakes a removal.
-func (a *Agent) keepCache(ctx context.Context, sets <-chan *values.Set) {
-	retry := values.Backoff{First: a.retry.First}
-	var denied *values.Set
-	for ctx.Err() == nil || len(sets) > 0 {
-		set := denied
-		select {
-		case set = <-sets:
-			retry.Reset()
-		case <-retry.Due:
-		case <-ctx.Done():
-			continue
-		}
-		err := a.updateCache(set)
-		a.logFailure(err)
-		if err != nil && set.Denied != nil { // retry only a removal: a later write would extend the expiry
-			denied = set
-			retry.Failed()
 		}
 	}
 }
@@ -470,7 +377,7 @@ func (a *Agent) updateFiles(set *values.Set) error {
 		first := f.written == nil
 		changed, err := f.update(set)
 		if f.failure = err; err != nil {
-			errs = append(errs, &fileError{f.Path, err})
+			errs = append(errs, fmt.Errorf("%s: %w", f.Path, err))
 			continue
 		}
 		if changed {
@@ -488,14 +395,6 @@ func (a *Agent) updateFiles(set *values.Set) error {
 	}
 	return errors.Join(errs...)
 }
-
-type fileError struct {
-	path string
-	err  error
-}
-
-func (e *fileError) Error() string { return e.path + ": " + e.err.Error() }
-func (e *fileError) Unwrap() error { return e.err }
 
 // socketValues returns the values that at least one user is allowed to read from the socket.
 func (a *Agent) socketValues(set *values.Set) *values.Set {
@@ -532,42 +431,4 @@ func (a *Agent) oldestVersions() map[string]uint32 {
 
 func (a *Agent) note(format string, args ...any) {
 	a.log.Info(strings.TrimPrefix(fmt.Sprintf(format, args...), "hizo: "))
-}
-
-// result is the outcome of the command.
-type result struct {
-	code int
-	err  error
-}
-
-// runCommand runs the configured command until it exits.
-func (a *Agent) runCommand(ctx context.Context, first *values.Set) result {
-	cfg := a.cfg.Command
-	path, err := exec.LookPath(cfg.Argv[0])
-	if err != nil {
-		return result{err: err}
-	}
-	warn := func(format string, args ...any) {
-		a.log.Warn(strings.TrimPrefix(fmt.Sprintf(format, args...), "warning: "))
-	}
-	values.WarnOfReferences(cfg.Argv, a.environ, first, "list it below variables", warn)
-	values.WarnOfProxies(os.Getenv, first, warn, a.cfg.listeners()...)
-	supervisor := child.NewSupervisor(child.Streams{In: os.Stdin, Out: os.Stdout, Err: os.Stderr})
-	defer supervisor.Close()
-	for _, f := range a.cfg.Files { // a file's reload may signal the command
-		if r := f.Reload; r != nil && r.PIDFile != "" {
-			supervisor.Sends = append(supervisor.Sends, r.signal)
-		} else if r != nil {
-			supervisor.Sends = append(supervisor.Sends, syscall.SIGHUP, syscall.SIGINT)
-		}
-	}
-	status, err := supervise.Run(ctx, supervise.Config{
-		Job:        &job{path: path, argv: cfg.Argv, needs: cfg.Variables, environ: a.environ, listeners: a.cfg.listeners()},
-		Supervisor: supervisor, First: first, Updates: a.updates,
-		InUse:    func(versions map[string]uint32) { values.Replace(a.used, versions) },
-		OnChange: cfg.reaction, Splay: cfg.Splay.or(10 * time.Second), Stop: cfg.stop,
-		Grace: cfg.KillAfter.or(30 * time.Second),
-		Note:  a.note, Output: daemon.CommandOutput(),
-	})
-	return result{status.ExitCode(), err}
 }

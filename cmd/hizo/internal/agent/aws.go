@@ -99,7 +99,7 @@ func (s *secrets) accessKey(
 
 // listen starts the credential server. It also returns the environment variables that point an AWS
 // SDK to the server.
-func (c *AWSConfig) listen(s *secrets, log *slog.Logger) (server *http.Server, environ []string, err error) {
+func (c *AWSConfig) listen(s *secrets, log *slog.Logger) (*http.Server, map[string]string, error) {
 	token, err := c.token()
 	if err != nil {
 		return nil, nil, fmt.Errorf("aws: token_file: %w", err)
@@ -108,7 +108,7 @@ func (c *AWSConfig) listen(s *secrets, log *slog.Logger) (server *http.Server, e
 	if err != nil {
 		return nil, nil, fmt.Errorf("aws: %w", err)
 	}
-	server = newServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	server := newServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if peerOf(r) == nil || subtle.ConstantTimeCompare([]byte(r.Header.Get("Authorization")), []byte(token)) != 1 {
 			w.Header().Set("Connection", "close")
 			sockapi.Fail(w, sockapi.Denied("run as one of aws.users of the agent, and set AWS_CONTAINER_AUTHORIZATION_TOKEN to the content of aws.token_file"))
@@ -126,9 +126,9 @@ func (c *AWSConfig) listen(s *secrets, log *slog.Logger) (server *http.Server, e
 		}
 		return maxOnDemand
 	}), log)
-	return server, []string{
-		"AWS_CONTAINER_CREDENTIALS_FULL_URI=http://" + l.Addr().String() + "/",
-		"AWS_CONTAINER_AUTHORIZATION_TOKEN=" + token,
+	return server, map[string]string{
+		"AWS_CONTAINER_CREDENTIALS_FULL_URI": "http://" + l.Addr().String() + "/",
+		"AWS_CONTAINER_AUTHORIZATION_TOKEN":  token,
 	}, nil
 }
 

@@ -2,6 +2,7 @@ package agent
 
 import (
 	"bytes"
+	"context"
 	"crypto/rand"
 	"crypto/sha256"
 	"encoding/hex"
@@ -239,4 +240,61 @@ func (c *cache) drop() error {
 		return err
 	}
 	return nil
+}
+
+// loadCache returns the cached values and their expiry, after a fetch has failed with fetchErr. If
+// that fetch was partial, its values replace those of an existing cache, which may have been
+// removed or destroyed since. They never create a cache, so a first start needs all values.
+func (a *Agent) loadCache(fetchErr error) (*values.Set, time.Time, error) {
+	if a.cache == nil {
+		return nil, time.Time{}, errNoCache
+	}
+	set, until, err := a.cache.load()
+	partial, ok := errors.AsType[*values.PartialError](fetchErr)
+	if err != nil || !ok {
+		return set, until, err
+	}
+	set.Wipe()
+	if err := a.updateCache(partial.Set); err != nil {
+		return nil, time.Time{}, err
+	}
+	return a.cache.load()
+}
+
+// updateCache writes new values to the disk cache. If the cluster has denied access to the values,
+// it removes the cache instead.
+func (a *Agent) updateCache(set *values.Set) error {
+	if a.cache == nil {
+		return nil
+	}
+	if set.Offline == 0 && set.Denied == nil {
+		a.log.Warn("nothing is cached: the pipeline does not allow it (hizo pipeline set --offline)")
+	}
+	if err := a.cache.store(set); err != nil {
+		return fmt.Errorf("cannot cache the values: %w", err)
+	}
+	return nil
+}
+
+// keepCache applies each set of values to the cache, until ctx is done and no set is waiting. It is
+// the cache's only writer after startup, so an older write never overtakes a removal.
+func (a *Agent) keepCache(ctx context.Context, sets <-chan *values.Set) {
+	retry := values.Backoff{First: a.retry.First}
+	var denied *values.Set
+	for ctx.Err() == nil || len(sets) > 0 {
+		set := denied
+		select {
+		case set = <-sets:
+			retry.Reset()
+		case <-retry.Due:
+		case <-ctx.Done():
+			continue
+		}
+		err := a.updateCache(set)
+		a.logFailure(err)
+		if err != nil && set.Denied != nil { // retry only a removal: a later write would extend the expiry
+			denied = set
+			retry.Failed()
+		}
+	}
 }

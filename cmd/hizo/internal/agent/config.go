@@ -2,6 +2,7 @@ package agent
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -128,10 +129,7 @@ func (d *Duration) UnmarshalYAML(read func(any) error) error {
 }
 
 func (d Duration) or(otherwise time.Duration) time.Duration {
-	if d == 0 {
-		return otherwise
-	}
-	return time.Duration(d)
+	return cmp.Or(time.Duration(d), otherwise)
 }
 
 // ParseConfig parses and validates a configuration. It rejects unknown keys, and reports their line
@@ -163,6 +161,9 @@ func ParseConfig(data []byte, dir string) (*Config, error) {
 		f := &c.Files[i]
 		abs(&f.Path)
 		abs(&f.TemplateFile)
+		if f.Reload != nil {
+			abs(&f.Reload.PIDFile)
+		}
 		if err := f.check(); err != nil {
 			return nil, fmt.Errorf("files: %s: %w", f.Path, err)
 		}
@@ -233,10 +234,7 @@ func (f *FileConfig) check() error {
 	if f.template, err = template.Parse(filepath.Base(f.Path), text); err != nil {
 		return err
 	}
-	if f.Mode == "" {
-		f.Mode = "0400"
-	}
-	mode, err := strconv.ParseUint(f.Mode, 8, 32)
+	mode, err := strconv.ParseUint(cmp.Or(f.Mode, "0400"), 8, 32)
 	if err != nil || mode&^0o777 != 0 {
 		return fmt.Errorf("mode %s is not a valid file mode: write it like \"0440\"", f.Mode)
 	}
@@ -269,17 +267,11 @@ func (c *CommandConfig) check() error {
 	if len(c.Argv) == 0 {
 		return errors.New("argv is missing")
 	}
-	if c.OnChange == "" {
-		c.OnChange = "none"
-	}
-	if c.StopSignal == "" {
-		c.StopSignal = "TERM"
-	}
 	var err error
-	if c.reaction, err = supervise.ParseReaction(c.OnChange); err != nil {
+	if c.reaction, err = supervise.ParseReaction(cmp.Or(c.OnChange, "none")); err != nil {
 		return fmt.Errorf("on_change: %w", err)
 	}
-	if c.stop, err = supervise.ParseSignal(c.StopSignal); err != nil {
+	if c.stop, err = supervise.ParseSignal(cmp.Or(c.StopSignal, "TERM")); err != nil {
 		return fmt.Errorf("stop_signal: %w", err)
 	}
 	return nil
@@ -351,55 +343,32 @@ func selects(list []string, variable string) bool {
 // checkNames returns an error if the configuration refers to an undefined variable. If a pipeline
 // is configured, every name is accepted, because the pipeline's variables are not known in advance.
 func (c *Config) checkNames() error {
-	var listed []string
-	if c.Command != nil {
-		listed = append(listed, c.Command.Variables...)
-	}
-	if c.Socket != nil {
-		for _, a := range c.Socket.Allow {
-			listed = append(listed, a.Variables...)
+	check := func(where string, variables []string) error {
+		for _, v := range variables {
+			switch _, defined := c.Variables[v]; {
+			case v == everyVariable:
+			case strings.Contains(v, everyVariable):
+				return fmt.Errorf(`variables: %s is a pattern: list the names, or "*" for all`, v)
+			case !defined && !c.Pipeline:
+				return fmt.Errorf("%s uses the variable %s, which is not defined: add it to variables, or set pipeline",
+					where, v)
+			}
 		}
-	}
-	for _, v := range listed {
-		if v != everyVariable && strings.Contains(v, everyVariable) {
-			return fmt.Errorf(`variables: %s is a pattern: list the names, or "*" for all`, v)
-		}
-	}
-	if c.Pipeline {
 		return nil
 	}
-	unknown := func(where, variable string) error {
-		if _, ok := c.Variables[variable]; ok ||
-			variable == everyVariable && (where == "command" || where == "socket") {
-			return nil
-		}
-		return fmt.Errorf("%s uses the variable %s, which is not defined: add it to variables, or set pipeline",
-			where, variable)
-	}
+	var errs []error
 	for _, f := range c.Files {
-		for _, v := range f.template.Variables {
-			if err := unknown("files: "+f.Path, v); err != nil {
-				return err
-			}
-		}
+		errs = append(errs, check("files: "+f.Path, f.template.Variables))
 	}
 	if c.Command != nil {
-		for _, v := range c.Command.Variables {
-			if err := unknown("command", v); err != nil {
-				return err
-			}
-		}
+		errs = append(errs, check("command", c.Command.Variables))
 	}
 	if c.Socket != nil {
 		for _, a := range c.Socket.Allow {
-			for _, v := range a.Variables {
-				if err := unknown("socket", v); err != nil {
-					return err
-				}
-			}
+			errs = append(errs, check("socket", a.Variables))
 		}
 	}
-	return nil
+	return cmp.Or(errs...)
 }
 
 // Job returns the request that the agent sends to the cluster. Each secret reference in a template

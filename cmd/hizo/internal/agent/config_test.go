@@ -60,6 +60,7 @@ files:
     template: '{{if secret "hizo://ml/c#f"}}{{with variable "PIPE"}}{{.}}{{end}}{{else}}{{secret "hizo://ml/d#f@2"}}{{end}}{{define "t"}}{{secret "hizo://ml/e#f"}}{{end}}'
   - path: y
     template: '{{secret "hizo://ml/c#f"}}'
+    reload: {signal: HUP, pid_file: p}
 command: {argv: [run]}
 `)
 	job, err := cfg.Job()
@@ -74,8 +75,8 @@ command: {argv: [run]}
 	if want := []string{"A", "B", "hizo://ml/c#f", "hizo://ml/d#f@2", "hizo://ml/e#f"}; !slices.Equal(names, want) {
 		t.Errorf("wants %q, want %q", names, want)
 	}
-	if cfg.Files[0].Path != "/etc/x" {
-		t.Errorf("path %s", cfg.Files[0].Path)
+	if path, pid := cfg.Files[0].Path, cfg.Files[1].Reload.PIDFile; path != "/etc/x" || pid != "/etc/p" {
+		t.Errorf("path %s, PID file %s", path, pid)
 	}
 	// The command receives the configured variables, but not the secrets that templates reference.
 	part := cfg.Command.usedValues(&values.Set{
@@ -109,6 +110,14 @@ func TestTemplateFunctions(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := tpl.Render(set(1, "hunter2", "")); err == nil || !strings.Contains(err.Error(), "NONE") {
+		t.Errorf("got %v", err)
+	}
+}
+
+// Otherwise the agent would stop the command for a restart, and then fail to start it.
+func TestCommandRejectsAValueThatNoVariableCanHold(t *testing.T) {
+	err := (&job{}).Check(set(1, strings.Repeat("x", values.MaxVariable), ""))
+	if err == nil || !strings.Contains(err.Error(), "larger") {
 		t.Errorf("got %v", err)
 	}
 }

@@ -3,9 +3,19 @@ package agent
 import (
 	"context"
 	"fmt"
+	"io"
+	"os"
+	"os/exec"
 	"slices"
+	"strconv"
+	"strings"
+	"time"
 
+	"golang.org/x/sys/unix"
+
+	"github.com/hizo/hizo/cmd/hizo/internal/child"
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
+	"github.com/hizo/hizo/cmd/internal/daemon"
 )
 
 // reloads tracks the reloads that run in the background, one at a time. A reload tells the program
@@ -45,11 +55,74 @@ func (a *Agent) finishReload(err error) error {
 	}
 	if f.reloadFailed = err != nil; err != nil {
 		f.reloadDue = f.written != inUse // an update during the reload counts as the next one
-		return &fileError{f.Path, fmt.Errorf("reload: %w", err)}
+		return fmt.Errorf("%s: reload: %w", f.Path, err)
 	}
 	if !f.reloadDue {
 		inUse = f.written // the content is the same, but the versions may be newer
 	}
 	a.recordUse("file "+f.Path, inUse.Versions())
 	return nil
+}
+
+// reloadTimeout is the default timeout of a reload command.
+const reloadTimeout = 30 * time.Second
+
+// run triggers the reload, by sending the configured signal or running the configured command.
+func (r *ReloadConfig) run(ctx context.Context, environ []string) error {
+	if r.PIDFile != "" {
+		pid, err := readPID(r.PIDFile)
+		if err != nil {
+			return err
+		}
+		return unix.Kill(pid, r.signal)
+	}
+	ctx, cancel := context.WithTimeout(ctx, r.Timeout.or(reloadTimeout))
+	defer cancel()
+	cmd := exec.CommandContext(ctx, r.Command[0], r.Command[1:]...)
+	cmd.Stdout, cmd.Stderr = daemon.CommandOutput(), daemon.CommandOutput()
+	cmd.Env = environ
+	cmd.WaitDelay = time.Second
+	return child.Run(cmd)
+}
+
+// maxPID is the maximum size of a PID file, in bytes.
+const maxPID = 32
+
+// readPID returns the process ID in a PID file. The agent may be root, so it must not signal a
+// process on behalf of a less privileged user. readPID therefore succeeds only if the user who
+// wrote the file is allowed to signal that process. It does not follow links, which could lead to
+// another user's PID file.
+func readPID(path string) (int, error) {
+	f, err := os.OpenFile(path, os.O_RDONLY|unix.O_NOFOLLOW|unix.O_NONBLOCK, 0)
+	if err != nil {
+		return 0, err
+	}
+	defer f.Close()
+	var file unix.Stat_t
+	if err := unix.Fstat(int(f.Fd()), &file); err != nil {
+		return 0, err
+	}
+	if file.Mode&unix.S_IFMT != unix.S_IFREG || file.Nlink != 1 || file.Mode&0o002 != 0 {
+		return 0, fmt.Errorf("%s must be a regular file with one name, to which other users cannot write", path)
+	}
+	b, err := io.ReadAll(io.LimitReader(f, maxPID))
+	if err != nil {
+		return 0, err
+	}
+	pid, err := strconv.Atoi(strings.TrimSpace(string(b)))
+	if err != nil || pid <= 1 {
+		return 0, fmt.Errorf("%s does not contain a process ID", path)
+	}
+	belongsTo := func(uid, gid uint32) bool { return file.Uid == uid && (file.Mode&0o020 == 0 || file.Gid == gid) }
+	if belongsTo(0, 0) || belongsTo(uint32(os.Geteuid()), uint32(os.Getegid())) {
+		return pid, nil
+	}
+	// On Linux, /proc/PID is owned by the process's effective user and group. On other systems that
+	// directory does not exist, so this check fails.
+	var process unix.Stat_t
+	if unix.Stat(fmt.Sprint("/proc/", pid), &process) != nil || !belongsTo(process.Uid, process.Gid) {
+		return 0, fmt.Errorf("%s names process %d, which does not run as the user who can write that file: "+
+			"correct the file's owner and mode, or use reload.command", path, pid)
+	}
+	return pid, nil
 }

@@ -29,7 +29,7 @@ type RunSocket struct {
 func (c RunSocket) Serve(ctx context.Context, l net.Listener) {
 	log, id, me := slog.New(slog.DiscardHandler), rand.Text(), uint32(os.Getuid())
 	note := func(string, ...any) {}
-	source := &values.Serialized{Source: values.NewCluster(values.Job{ConsumerID: id}, c.Cluster, note)}
+	source := values.NewCluster(values.Job{ConsumerID: id}, c.Cluster, note)
 	start := sync.OnceValue(func() http.Handler {
 		ps := newProcesses(watchSecrets(ctx, c.Cluster, c.Execution, log))
 		go ps.reportVersions(ctx, values.NewAcknowledger(ctx, confirmingSource{source, ps}, nil, note).Uses)

@@ -5,8 +5,10 @@ import (
 	"net"
 	"net/netip"
 	"os"
+	"os/user"
 	"runtime"
 	"slices"
+	"strconv"
 
 	"github.com/hizo/hizo/cmd/hizo/internal/sockpeer"
 )
@@ -63,4 +65,34 @@ func checkLoopback(listen string) error {
 			"listen must be a loopback address such as 127.0.0.1:8100, because the responses are not encrypted")
 	}
 	return nil
+}
+
+// lookupUser returns the ID of a user given by name or number, or -1 if text is empty.
+func lookupUser(text string) (int, error) {
+	if text == "" {
+		return -1, nil
+	}
+	if n, err := strconv.ParseUint(text, 10, 31); err == nil {
+		return int(n), nil
+	}
+	u, err := user.Lookup(text)
+	if err != nil {
+		return -1, err
+	}
+	return strconv.Atoi(u.Uid)
+}
+
+// lookupGroup is lookupUser for groups.
+func lookupGroup(text string) (int, error) {
+	if text == "" {
+		return -1, nil
+	}
+	if n, err := strconv.ParseUint(text, 10, 31); err == nil {
+		return int(n), nil
+	}
+	g, err := user.LookupGroup(text)
+	if err != nil {
+		return -1, err
+	}
+	return strconv.Atoi(g.Gid)
 }

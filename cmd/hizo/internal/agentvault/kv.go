@@ -12,6 +12,7 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/inject"
 	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/api/vaultapi/kv"
 	"github.com/hizo/hizo/api/vaultapi/wire"
 )
 
@@ -123,18 +124,12 @@ func (v *Handler) list(ctx context.Context, vault, folder string) (*wire.Respons
 		return nil, err
 	}
 	paths := granted.GetPaths()
-	for after, more := "", len(paths) == 0 || v.ForwardWrites; more; {
-		page, err := v.secrets().List(ctx, &hizov1.ListSecretsRequest{Vault: vault, Prefix: folder, After: after})
-		if len(granted.GetPaths()) > 0 && client.IsReason(err, hizov1.ReasonPermissionDenied) {
-			break
-		}
-		if err != nil {
+	if len(paths) == 0 || v.ForwardWrites {
+		listed, err := kv.Children(ctx, v.secrets(), vault, folder)
+		if err != nil && (len(paths) == 0 || !client.IsReason(err, hizov1.ReasonPermissionDenied)) {
 			return nil, err
 		}
-		for _, item := range page.GetItems() {
-			paths, after = append(paths, item.GetPath()), item.GetPath()
-		}
-		more = page.GetMore()
+		paths = append(paths, listed...)
 	}
 	return wire.Keys(folder, paths)
 }

@@ -118,7 +118,7 @@ func (c *connection) begin(ctx context.Context, rejected *proxy.Credential) (*pr
 	case from.route != c.route:
 		return nil, nil, fmt.Errorf("the upstream %s has changed: connect again", u.name)
 	}
-	session := &proxy.Credential{Fields: from.Fields, Version: from.Version, Drain: from.drain.done, End: from.end.done}
+	session := &proxy.Credential{Fields: from.Fields, Drain: from.drain.done, End: from.end.done}
 	from.sessions++
 	c.sessions[session] = from
 	session.Drained = func() {

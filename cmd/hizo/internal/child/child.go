@@ -24,34 +24,11 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
-
-	"github.com/hizo/hizo/cmd/hizo/internal/mask"
 )
-
-// Command is a command that is ready to start.
-type Command struct {
-	Path string
-	Argv []string
-	Env  []string
-	// Files are extra open files, which keep their descriptor numbers. A Supervisor changes a variable
-	// that is /proc/self/fd/N for one of them to /proc/PID/fd/N, which subprocesses can open too.
-	Files []*os.File
-	// Masks are the values to hide in the command's output. If nil, the output is not intercepted.
-	Masks *mask.Set
-	// Last means that no command is started after this one, so this process need not keep the pipes
-	// and sockets that it inherited.
-	Last bool
-}
 
 // Check returns an error if an argument cannot be passed to the command unchanged. That can happen
 // only on Windows, so this implementation always returns nil.
 func (Command) Check() error { return nil }
-
-// StartError reports why the system could not start a command.
-type StartError struct{ Err error }
-
-func (e *StartError) Error() string { return "start the command: " + e.Err.Error() }
-func (e *StartError) Unwrap() error { return e.Err }
 
 // Replace replaces this process by the command (exec). It returns only if that fails.
 func (c Command) Replace() error {
@@ -61,20 +38,6 @@ func (c Command) Replace() error {
 		}
 	}
 	return &StartError{syscall.Exec(c.Path, c.Argv, c.Env)}
-}
-
-// Status is the exit status of a child.
-type Status struct {
-	Code   int            // exit code, if the child was not killed by a signal
-	Signal syscall.Signal // signal that killed the child, or 0
-}
-
-// ExitCode returns the exit code as shells do: 128+n if signal n killed the child.
-func (s Status) ExitCode() int {
-	if s.Signal != 0 {
-		return 128 + int(s.Signal)
-	}
-	return s.Code
 }
 
 // Raise terminates this process with the same signal that killed the child. It does so only for

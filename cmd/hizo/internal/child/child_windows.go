@@ -22,25 +22,7 @@ import (
 	"unsafe"
 
 	"golang.org/x/sys/windows"
-
-	"github.com/hizo/hizo/cmd/hizo/internal/mask"
 )
-
-// Command is a command that is ready to start.
-type Command struct {
-	Path  string
-	Argv  []string
-	Env   []string   // environment; if two names differ only in case, the later entry wins
-	Files []*os.File // not supported on Windows; must be empty
-	Last  bool       // ignored on this system
-	Masks *mask.Set  // not supported on Windows; must be nil
-}
-
-// StartError reports why the system could not start a command.
-type StartError struct{ Err error }
-
-func (e *StartError) Error() string { return "start the command: " + e.Err.Error() }
-func (e *StartError) Unwrap() error { return e.Err }
 
 // Replace runs the command and exits with its exit code. It returns only if the command cannot be
 // started.
@@ -103,22 +85,10 @@ func (c Command) prepare() (*exec.Cmd, error) {
 	return cmd, c.Check()
 }
 
-// Status is the exit status of a child.
-type Status struct {
-	Code   int
-	Signal syscall.Signal // always 0, because signals do not end processes on Windows
-}
-
-// ExitCode returns all 32 bits of the exit code.
-func (s Status) ExitCode() int { return s.Code }
-
 // Raise does nothing, because processes are not terminated by signals on Windows.
 func (Status) Raise() {}
 
 func (s Status) String() string { return fmt.Sprintf("exited with %d", s.Code) }
-
-// Streams are the standard streams of this process.
-type Streams struct{ In, Out, Err *os.File }
 
 // Supervisor starts a child, and keeps this process alive until the child has exited.
 type Supervisor struct {

@@ -14,9 +14,6 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Streams are the standard streams of this process.
-type Streams struct{ In, Out, Err *os.File }
-
 // Supervisor starts children one after another. It gives each the terminal and the signals of this
 // process.
 type Supervisor struct {

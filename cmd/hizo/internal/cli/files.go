@@ -1,12 +1,15 @@
 package cli
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
+	"strings"
 
 	"github.com/hizo/hizo/cmd/internal/atomicfile"
 )
@@ -38,14 +41,61 @@ func WritePrivate(path string, data []byte) error {
 	return atomicfile.Write(path, data)
 }
 
-// WriteOver atomically replaces a file, preserving its mode and owner. The `mode` argument is used
-// only if the file does not exist yet. If path is a symbolic link, its target is replaced.
+// errLink is wrapped in an *fs.PathError.
+var errLink = errors.New("a symbolic link leads out of its directory or into .git: name its target instead")
+
+// ResolveLinks returns the absolute path of the file that path leads to, which need not exist. It is
+// for files in a checkout, whose author can commit links to any file of the user. So the file can be a
+// link only to a file below its own directory, and a directory below the working directory can be a
+// link only to another such directory. No link can lead into .git.
+func ResolveLinks(path string) (string, error) {
+	wd, err := os.Getwd()
+	if err != nil {
+		return "", err
+	}
+	namedDir, base := filepath.Split(path)
+	if OnWindows {
+		namedDir, err = filepath.Abs(cmp.Or(namedDir, "."))
+	} else if !filepath.IsAbs(path) {
+		namedDir = wd + "/" + namedDir // Abs would remove ".." before links are resolved
+	}
+	if err != nil {
+		return "", err
+	}
+	dir, err := filepath.EvalSymlinks(namedDir)
+	if err != nil {
+		return "", err
+	}
+	target := filepath.Join(dir, base)
+	if linked, err := filepath.EvalSymlinks(target); err == nil && linked != target {
+		if target = linked; !isBelow(dir, target) {
+			return "", &fs.PathError{Op: "open", Path: path, Err: errLink}
+		}
+	}
+	if realWD, err := filepath.EvalSymlinks(wd); err != nil || isBelow(wd, namedDir) && !isBelow(realWD, dir) {
+		return "", &fs.PathError{Op: "open", Path: path, Err: cmp.Or(err, errLink)}
+	}
+	return target, nil
+}
+
+// isBelow reports whether path is dir or below it, and not in a .git directory there.
+func isBelow(dir, path string) bool {
+	rel, err := filepath.Rel(dir, path)
+	return err == nil && filepath.IsLocal(rel) &&
+		!slices.Contains(strings.Split(strings.ToLower(rel), string(filepath.Separator)), ".git")
+}
+
+// WriteOver atomically replaces a regular file, preserving its mode and owner. The `mode` argument is
+// used only if the file does not exist yet. It follows the links that ResolveLinks accepts.
 func WriteOver(path string, data []byte, mode os.FileMode) error {
-	if target, err := filepath.EvalSymlinks(path); err == nil {
-		path = target
+	path, err := ResolveLinks(path)
+	if err != nil {
+		return err
 	}
 	old, err := os.Stat(path)
 	switch {
+	case err == nil && !old.Mode().IsRegular():
+		return &fs.PathError{Op: "write", Path: path, Err: errors.New("not a regular file")}
 	case err == nil:
 		mode = old.Mode().Perm()
 	case !errors.Is(err, fs.ErrNotExist):

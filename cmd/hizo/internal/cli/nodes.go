@@ -3,6 +3,7 @@ package cli
 import (
 	"cmp"
 	"context"
+	"sync"
 	"time"
 
 	"github.com/hizo/hizo/api/client"
@@ -37,16 +38,11 @@ func (s *Session) QueryNodes(ctx context.Context) ([]NodeStatus, error) {
 	}
 	defer all.Close()
 	nodes := make([]NodeStatus, len(all.Addrs()))
-	done := make(chan struct{})
+	var queries sync.WaitGroup
 	for i, addr := range all.Addrs() {
-		go func() {
-			nodes[i] = queryNode(ctx, all, cfg, addr)
-			done <- struct{}{}
-		}()
+		queries.Go(func() { nodes[i] = queryNode(ctx, all, cfg, addr) })
 	}
-	for range nodes {
-		<-done
-	}
+	queries.Wait()
 	return nodes, nil
 }
 

@@ -296,12 +296,16 @@ func (s *Session) ToTerminal() bool { return term.IsTerminal(int(s.Stdout.Fd()))
 // value is shown.
 func (t *Table) AddOptions(options map[string]string) {
 	for _, key := range slices.Sorted(maps.Keys(options)) {
-		value := options[key]
-		if line, _, more := strings.Cut(value, "\n"); more {
-			value = fmt.Sprintf("%s … (%d bytes)", line, len(value))
-		}
-		t.Add("option "+key, value)
+		t.Add("option "+key, FirstLine(options[key]))
 	}
+}
+
+// FirstLine shortens a value of several lines, such as a certificate, to its first line and its size.
+func FirstLine(value string) string {
+	if line, _, more := strings.Cut(value, "\n"); more {
+		return fmt.Sprintf("%s … (%d bytes)", line, len(value))
+	}
+	return value
 }
 
 // WithVersion formats a secret as VAULT/PATH@3, or without the suffix for version 0.

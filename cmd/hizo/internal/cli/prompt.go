@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"strings"
 
 	"golang.org/x/term"
 
@@ -138,12 +139,11 @@ func (s *Session) Confirm(question string, yes bool) error {
 	if !s.Interactive() {
 		return fmt.Errorf("%s Cannot prompt without a terminal: pass --yes to confirm", question)
 	}
-	fmt.Fprintf(s.Stderr, "%s Type yes to continue: ", display.Printable(question))
-	line, err := s.Interruptible(func() ([]byte, error) { return bufio.NewReader(s.Stdin).ReadBytes('\n') })
+	line, err := s.ReadLine(question + " Type yes to continue:")
 	if err != nil {
 		return err
 	}
-	if string(bytes.TrimSpace(line)) != "yes" {
+	if line != "yes" {
 		return errors.New("not confirmed: nothing was changed")
 	}
 	return nil
@@ -151,10 +151,15 @@ func (s *Session) Confirm(question string, yes bool) error {
 
 // Offer asks a question on the terminal, and reports whether the user typed "y" or "yes".
 func (s *Session) Offer(question string) (bool, error) {
-	fmt.Fprintf(s.Stderr, "%s [y/N] ", display.Printable(question))
+	line, err := s.ReadLine(question + " [y/N]")
+	return strings.EqualFold(line, "y") || strings.EqualFold(line, "yes"), err
+}
+
+// ReadLine prints a prompt, and returns the line that the user types, without surrounding space.
+func (s *Session) ReadLine(prompt string) (string, error) {
+	fmt.Fprint(s.Stderr, display.Printable(prompt)+" ")
 	line, err := s.Interruptible(func() ([]byte, error) { return bufio.NewReader(s.Stdin).ReadBytes('\n') })
-	reply := string(bytes.ToLower(bytes.TrimSpace(line)))
-	return reply == "y" || reply == "yes", err
+	return string(bytes.TrimSpace(line)), err
 }
 
 // ReadSecretFile reads a credential from a file, or from standard input for "-", without the

@@ -19,6 +19,7 @@ import (
 	"github.com/hizo/hizo/api/display"
 	"github.com/hizo/hizo/cmd/hizo/internal/contexts"
 	"github.com/hizo/hizo/cmd/internal/about"
+	"github.com/hizo/hizo/cmd/internal/atomicfile"
 	"github.com/hizo/hizo/cmd/internal/daemon"
 )
 
@@ -180,7 +181,7 @@ func (s *Session) NoticeOnce(path string) func(string) {
 		}
 		shown = text
 		s.Note("notice: %s", text)
-		if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
+		if err := atomicfile.Write(path, []byte(text)); err != nil {
 			s.Note("this notice will be shown again: %v", err)
 		}
 	}

@@ -102,3 +102,15 @@ func FormatTimeMilli(ms int64) string {
 
 // FormatSeconds formats a number of seconds as a duration, such as 1h30m0s.
 func FormatSeconds(seconds int64) string { return (time.Duration(seconds) * time.Second).String() }
+
+// FormatDays is FormatSeconds for long periods: it formats whole days as 90d. It returns "-" for 0.
+func FormatDays(seconds int64) string {
+	const day = 24 * 3600
+	switch {
+	case seconds == 0:
+		return "-"
+	case seconds%day == 0:
+		return fmt.Sprint(seconds/day, "d")
+	}
+	return FormatSeconds(seconds)
+}

@@ -2,6 +2,7 @@ package identities
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/hizo/hizo/api/client"
@@ -12,24 +13,25 @@ import (
 // ShowRemainingGrants lists the things that a disabled user created or changed and that still grant
 // access or send data out of the cluster. The list is complete, because a disabled user cannot add
 // to it. ShowRemainingGrants does nothing for a workload, which cannot create such grants.
-func ShowRemainingGrants(s *cli.Session, cl *client.Client, principal string) error {
+// It reports whether `hizo user disable --revoke` can revoke any of them.
+func ShowRemainingGrants(s *cli.Session, cl *client.Client, principal string) (revocable bool, err error) {
 	if !strings.HasPrefix(principal, "user/") {
-		return nil
+		return false, nil
 	}
 	l, err := cl.Identities().ListGrants(s.Ctx, &hizov1.ListGrantsRequest{Principal: principal})
 	if client.IsReason(err, hizov1.ReasonUnauthenticated) {
 		s.Note("your token is revoked: another SecurityEngineer can list the remaining grants with `hizo %s`",
 			strings.Replace(principal, "/", " disable ", 1))
-		return nil
+		return false, nil
 	}
 	if err != nil {
-		return fmt.Errorf("%s is disabled: list what is left: %w", principal, err)
+		return false, fmt.Errorf("%s is disabled: list what is left: %w", principal, err)
 	}
 	if len(l.GetGrants()) > 0 {
 		ShowGrants(s, l.GetGrants())
 		s.Note("%s created or changed these, and they still work: review each with its command", principal)
 	}
-	return nil
+	return slices.ContainsFunc(l.GetGrants(), (*hizov1.Grant).GetRevocable), nil
 }
 
 // ShowGrants prints a table of grants to standard error.

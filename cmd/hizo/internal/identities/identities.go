@@ -94,11 +94,12 @@ func (c *StopFlags) Stop(s *cli.Session, cl *client.Client, principal string) er
 	for _, line := range left {
 		s.Note("left to do: %s", display.Printable(line))
 	}
-	if err := ShowRemainingGrants(s, cl, principal); err != nil {
+	revocable, err := ShowRemainingGrants(s, cl, principal)
+	if err != nil {
 		return err
 	}
 	s.Note("`hizo audit what %s --valid` shows what is still valid", principal)
-	if err := Show(s, stopped, nil); err != nil || len(left) == 0 {
+	if err := Show(s, stopped, nil); err != nil || len(left) == 0 && !revocable {
 		return err
 	}
 	return &cli.ExitError{Code: cli.ExitRejected}
@@ -120,6 +121,13 @@ func batchByVault(secrets []string) (batches [][]string) {
 // values looks up the secret values that the principal received. It returns the secrets to rotate
 // and, in `left`, instructions for the values that must be invalidated by hand.
 func (c *StopFlags) values(s *cli.Session, cl *client.Client, principal string) (rotate, left []string, err error) {
+	// A mistyped name would not keep the secret that was meant, and a rotation cannot be undone.
+	for _, keep := range c.Keep {
+		_, err := cl.Secrets().Versions(s.Ctx, &hizov1.VersionsRequest{Vault: keep.Vault, Path: keep.Path})
+		if client.IsReason(err, hizov1.ReasonNotFound) {
+			return nil, nil, fmt.Errorf("--keep: %w", err)
+		}
+	}
 	query := &hizov1.WhatRequest{Principal: principal, SinceUnixMs: int64(c.Since)}
 	for {
 		page, err := cl.Audit().What(s.Ctx, query)
@@ -133,6 +141,9 @@ func (c *StopFlags) values(s *cli.Session, cl *client.Client, principal string) 
 				rotate = append(rotate, resource)
 			case v.Remedy == "replace":
 				left = append(left, fmt.Sprintf("change %s on the server that accepts it (%s)", resource, v.Why))
+			case v.IsIDToken() && v.Remedy == "wait":
+				left = append(left, fmt.Sprintf("end the sessions of %s at the audience of %s, which cannot be revoked",
+					resource, v.GetLast().GetField()))
 			}
 		}
 		if query.Before, query.Continuation = page.NextBefore, page.Continuation; query.Before == 0 {

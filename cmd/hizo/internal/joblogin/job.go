@@ -2,75 +2,102 @@ package joblogin
 
 import (
 	"context"
-	"crypto/tls"
+	"errors"
 	"fmt"
+	"os"
 	"strings"
-	"sync/atomic"
 	"time"
 
 	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/name"
 	"github.com/hizo/hizo/cmd/hizo/internal/cli"
+	"github.com/hizo/hizo/cmd/hizo/internal/slurm"
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
 )
 
-// byCertificate logs in with a client certificate or a SPIFFE X.509-SVID. The certificate is
-// reloaded for each login, so that it can be replaced while the job runs.
-func (c *Job) byCertificate(
-	ctx context.Context, cfg *client.Config, load func(context.Context) (*tls.Certificate, error),
-) error {
-	t, separate := c.tokens, *cfg
-	var loaded atomic.Pointer[tls.Certificate]
-	// first returns the certificate for the first login. It reloads the certificate if the cached
-	// one has expired, which can happen while the agent waits for an outage to end.
-	first := func(ctx context.Context) (*tls.Certificate, error) {
-		if cert := loaded.Load(); cert != nil && (cert.Leaf == nil || !t.now().After(cert.Leaf.NotAfter)) {
-			return cert, nil
+// queueTimeout is how long a job waits for a busy cluster when many jobs start at once.
+const queueTimeout = 10 * time.Minute
+
+// Job holds the login flags of commands that run in jobs. If none of the flags is set, the token
+// file is used.
+type Job struct {
+	Federated
+	LoginWorkload string `xor:"who" placeholder:"VAULT/NAME" help:"Log in as this workload with a one-time secret ID. The token stays in memory."`
+	SecretIDFile  string `name:"secret-id-file" type:"path" placeholder:"FILE" help:"File with the secret ID for --login-workload."`
+	Cert          string `xor:"who" and:"cert" type:"path" placeholder:"FILE" help:"Log in with a client certificate or an X.509-SVID (PEM). The login is repeated as needed while the certificate is valid. The token stays in memory."`
+	Key           string `and:"cert" type:"path" placeholder:"FILE" help:"The certificate's private key (PEM)."`
+	KeepIdentity  bool   `help:"Keep the job's GitHub, GitLab, Kubernetes or SPIFFE identity in the command's environment. The command can then log in as this workload."`
+
+	// RetriesLogin is set by a caller that keeps retrying during an outage of the cluster. Connect
+	// then succeeds even if the login fails because of an outage, and the next RPC tries the login
+	// again.
+	RetriesLogin bool `kong:"-"`
+
+	// Shares is set by a caller that will call Share. The job then gets a token at its start if
+	// it cannot get one later.
+	Shares bool `kong:"-"`
+
+	tokens *workloadTokens // token source, set when connecting; nil if the token file is used
+}
+
+// InheritedEnv returns the environment that a command inherits from this process.
+func (c *Job) InheritedEnv() []string {
+	return slurm.ExportAll(values.WithoutCredentials(os.Environ(), c.KeepIdentity, c.GitLab))
+}
+
+// Connect returns an authenticated client. If it has to log in, the token is kept only in memory,
+// and later calls reuse the login's connection.
+func (c *Job) Connect(s *cli.Session) (*client.Client, error) {
+	cl, err := c.newClient(s)
+	if err == nil && c.tokens != nil {
+		if _, err = c.tokens.get(s.Ctx); c.RetriesLogin && client.IsOutage(err) {
+			err = nil
 		}
-		cert, err := load(ctx)
-		loaded.Store(cert)
-		return cert, err
 	}
-	if _, err := first(ctx); err != nil && !(c.RetriesLogin && client.IsOutage(err)) {
-		return err
+	return cl, err
+}
+
+// LogsIn reports whether the job logs in by itself, instead of using the token file.
+func (c *Job) LogsIn(s *cli.Session) bool {
+	w := c.Federated // a copy, because FromEnvironment changes it
+	return c.HasFlags() || w.FromEnvironment(s)
+}
+
+// newClient creates the session's client. If the job logs in by itself instead of using the token
+// file, newClient also sets c.tokens.
+func (c *Job) newClient(s *cli.Session) (*client.Client, error) {
+	s.QueueTimeout = queueTimeout
+	if !c.HasFlags() && !c.FromEnvironment(s) {
+		if c.RejectCopies { // each request reads the file, so checkNoCopy would use up a pipe
+			return nil, errors.New("--untrusted cannot protect a token file: log in from a pipe, as with --workload-token -")
+		}
+		return s.Connect()
 	}
-	// The first login uses the job's main connection. Later logins use a separate connection,
-	// because they need a new TLS handshake.
-	cfg.Certificate = func() (*tls.Certificate, error) {
-		if t.loggedIn.Load() {
-			return &tls.Certificate{}, nil
-		}
-		return first(context.WithoutCancel(ctx))
+	cfg, err := s.CredentialConfig()
+	if err != nil {
+		return nil, err
 	}
-	t.credential = func(ctx context.Context) (*hizov1.StartRequest, error) {
-		cert, err := first(ctx)
-		if err != nil {
-			return nil, err
-		}
-		if isSVID(cert) {
-			svid := &hizov1.LoginSPIFFERequest{Workload: c.As}
-			return &hizov1.StartRequest{Login: &hizov1.StartRequest_Spiffe{Spiffe: svid}}, nil
-		}
-		own := &hizov1.LoginCertificateRequest{}
-		return &hizov1.StartRequest{Login: &hizov1.StartRequest_Certificate{Certificate: own}}, nil
+	c.tokens = &workloadTokens{now: time.Now}
+	switch {
+	case c.SPIFFE:
+		err = c.byCertificate(s.Ctx, &cfg, fetchSVID)
+	case c.Given():
+		c.byJWT(s, cfg)
+	case c.Cert != "":
+		err = c.byCertificate(s.Ctx, &cfg, c.loadCertificate)
+	default:
+		err = c.bySecretID(s)
 	}
-	t.login = func(ctx context.Context) (*hizov1.LoginResponse, error) {
-		if t.token == "" {
-			cert, err := first(ctx)
-			if err != nil {
-				return nil, err
-			}
-			return loginCertificate(ctx, t.auth, cert, c.As, 0)
-		}
-		cert, err := load(ctx)
-		if err != nil {
-			return nil, err
-		}
-		separate.Certificate = func() (*tls.Certificate, error) { return cert, nil }
-		return WithCertificate(ctx, separate, c.As, 0)
+	if err != nil {
+		return nil, err
 	}
-	return nil
+	cfg.Token, cfg.DiscardToken = c.tokens.get, c.tokens.discard
+	if s.Client, err = client.New(cfg); err != nil {
+		return nil, err
+	}
+	c.tokens.auth = s.Client.Auth()
+	return s.Client, nil
 }
 
 // byJWT logs in with a JWT. Each login reads the JWT again, because issuers such as Kubernetes
@@ -137,113 +164,38 @@ func (c *Job) bySecretID(s *cli.Session) error {
 	return nil
 }
 
-// refresh logs in again. If the login fails, it renews the current token instead. A failed login is
-// expected when the login credential is short-lived: a CI job's identity token, for example, is
-// valid for only minutes.
-func (t *workloadTokens) refresh(ctx context.Context) error {
-	response, err := t.login(ctx)
-	if err == nil {
-		t.accept(response)
-	} else if t.auth != nil && t.now().Before(t.expires) {
-		if response, err = t.auth.Renew(client.WithToken(ctx, t.token), &hizov1.RenewRequest{}); err == nil {
-			t.setExpiry(response)
-		}
+// WithSecretID logs in as a workload with a secret id.
+func WithSecretID(
+	ctx context.Context, s *cli.Session, cl *client.Client, workload, file string, ttl int64,
+) (*hizov1.LoginResponse, error) {
+	request, err := secretIDRequest(s, workload, file, ttl)
+	if err != nil {
+		return nil, err
 	}
-	return err
+	return cl.Auth().LoginWorkload(ctx, request)
 }
 
-// accept stores the token of a login. The caller must hold t.mu.
-func (t *workloadTokens) accept(login *hizov1.LoginResponse) {
-	t.token, t.maxExpiry, t.credentialEnd = login.GetToken(), login.GetMaxExpiresUnix(), login.GetCredentialExpiresUnix()
-	t.setExpiry(login)
-	t.loggedIn.Store(true)
-	t.reportLogin()
-}
-
-// setExpiry schedules the next refresh for when four fifths of the token's lifetime have passed.
-func (t *workloadTokens) setExpiry(login *hizov1.LoginResponse) {
-	t.expires = time.Unix(login.GetExpiresUnix(), 0)
-	t.renew = t.expires.Add(-max(t.expires.Sub(t.now())/5, 0))
-	t.current.Store(&heldToken{t.token, t.expires})
-}
-
-// reportLogin calls t.report with the latest time until which the job can stay logged in. It does
-// so at most once, as soon as that time is known. The caller must hold t.mu.
-func (t *workloadTokens) reportLogin() {
-	if end := max(t.maxExpiry, t.credentialEnd); end != 0 && t.report != nil {
-		t.report(time.Unix(end, 0))
-		t.report = nil
+// secretIDRequest builds a login request with the secret ID from a file. If no file is given, it
+// prompts for the secret ID.
+func secretIDRequest(s *cli.Session, workload, file string, ttl int64) (*hizov1.LoginWorkloadRequest, error) {
+	_, err := name.Workload(workload)
+	if err != nil {
+		return nil, err
 	}
-}
-
-// keepAlive refreshes the token before it expires, even if no call needs it. It returns when ctx is
-// done or the token has expired.
-func (t *workloadTokens) keepAlive(ctx context.Context, note func(format string, args ...any)) {
-	t.kept.Store(true)
-	defer t.kept.Store(false)
-	for values.Sleep(ctx, retryLogin) {
-		if !t.loggedIn.Load() { // the job is still starting
-			continue
-		}
-		_, _ = t.getRefreshed(ctx) // it fails only if the token has expired, which is checked below
-		t.mu.Lock()
-		over := !t.now().Before(t.expires)
-		t.mu.Unlock()
-		if over {
-			note("hizo: the login has expired: without a new one, no values are served or updated, and no rotation waits for this run")
-			return
-		}
+	var id []byte
+	switch {
+	case file != "":
+		id, err = s.ReadSecretFile(file, "secret id")
+	case s.Interactive():
+		id, err = s.Ask("Secret id")
+	default:
+		err = errors.New("the secret id is missing: pass --secret-id-file FILE")
 	}
-}
-
-// KeepAlive renews the token in the background until ctx is done. It first prints for how long the
-// token can be renewed. The returned channel is closed once that message is printed, or once the
-// cluster has failed to respond.
-func (c *Job) KeepAlive(ctx context.Context, s *cli.Session, note func(format string, args ...any)) <-chan struct{} {
-	reported := make(chan struct{})
-	t := c.tokens
-	if t == nil {
-		go values.KeepToken(ctx, s.Client.Auth(), note, reported)
-		return reported
+	if err != nil {
+		return nil, err
 	}
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	further := ""
-	if c.Cert != "" {
-		further = ", and longer if the certificate is replaced in time"
-	} else if c.Given() {
-		further = ", and longer while this job's identity is valid"
-	}
-	t.report = func(end time.Time) {
-		note("hizo: the login is renewed until %s%s", end.UTC().Format(time.RFC3339), further)
-	}
-	t.reportLogin()
-	close(reported)
-	go t.keepAlive(ctx, note)
-	return reported
-}
-
-// TokenState describes the token of a job.
-type TokenState struct {
-	Replaced      bool      // whether the last refresh logged in again instead of renewing the token
-	Expires       time.Time // expiry of the token
-	CredentialEnd time.Time // expiry of the login credential, with which new tokens are obtained
-}
-
-// ForceRefresh lets tests trigger a token refresh. It pretends that the token expires in one
-// minute. If atMaximum is true, it also pretends that the token has reached its maximum lifetime
-// and cannot be renewed.
-func (c *Job) ForceRefresh(ctx context.Context, atMaximum bool) (TokenState, error) {
-	t := c.tokens
-	t.mu.Lock()
-	old := t.token
-	t.renew, t.expires = time.Time{}, t.now().Add(time.Minute)
-	if atMaximum {
-		t.maxExpiry = t.expires.Unix()
-	}
-	t.mu.Unlock()
-	token, err := t.getRefreshed(ctx)
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	return TokenState{Replaced: token != old, Expires: t.expires, CredentialEnd: time.Unix(t.credentialEnd, 0)}, err
+	defer clear(id)
+	return &hizov1.LoginWorkloadRequest{
+		Workload: workload, SecretId: string(id), ClientKey: NewClientKey(), TtlSeconds: ttl,
+	}, nil
 }

@@ -64,7 +64,7 @@ func (c *Job) CheckExposure(s *cli.Session, uid int) error {
 func (c *Job) loginFile(s *cli.Session) string {
 	switch {
 	case c.Kubernetes:
-		return cmp.Or(values.Identity(values.KubernetesTokenFile), kubernetesToken)
+		return kubernetesTokenFile()
 	case c.Cert != "":
 		return c.Key
 	case c.LoginWorkload != "":
@@ -77,8 +77,9 @@ func (c *Job) loginFile(s *cli.Session) string {
 }
 
 // checkNoCopy returns an error if a job could read the login credential from the environment or the
-// arguments of a running process. A typical cause is `echo "$TOKEN" | hizo ...` with TOKEN
-// exported. The check runs only on the first call, which happens before the job starts.
+// arguments of a running process, or from an env file or open file that it gets. A typical cause is
+// `echo "$TOKEN" | hizo ...` with TOKEN exported. The check runs only on the first call, which
+// happens before the job starts.
 func (w *Federated) checkNoCopy(credential string) error {
 	if !w.RejectCopies {
 		return nil
@@ -94,6 +95,12 @@ func (w *Federated) checkNoCopy(credential string) error {
 		if variable, value, _ := strings.Cut(entry, "="); strings.Contains(value, credential) {
 			return reject("the variable " + variable)
 		}
+	}
+	if strings.Contains(w.EnvFileText, credential) {
+		return reject("an --env-file")
+	}
+	if fd, found := findInOpenFiles(credential); found {
+		return reject(fmt.Sprint("descriptor ", fd))
 	}
 	processes, _ := filepath.Glob("/proc/[0-9]*") // Glob fails only for an invalid pattern
 	for _, dir := range processes {

@@ -1,9 +1,11 @@
 package joblogin
 
 import (
+	"bytes"
 	"errors"
 	"os"
 	"path/filepath"
+	"strconv"
 	"strings"
 
 	"golang.org/x/sys/unix"
@@ -50,6 +52,25 @@ func readableBy(uid int, path string) string {
 		}
 	}
 	return path
+}
+
+// findInOpenFiles returns a descriptor of a regular file that has the text in its first MiB. A job
+// can read an inherited descriptor even if it cannot open the file.
+func findInOpenFiles(text string) (fd int, found bool) {
+	entries, _ := os.ReadDir("/proc/self/fd") // a process can always list its own descriptors
+	start := make([]byte, 1<<20)
+	defer clear(start)
+	for _, entry := range entries {
+		var st unix.Stat_t
+		fd, err := strconv.Atoi(entry.Name())
+		if err != nil || unix.Fstat(fd, &st) != nil || st.Mode&unix.S_IFMT != unix.S_IFREG {
+			continue
+		}
+		if n, err := unix.Pread(fd, start, 0); err == nil && bytes.Contains(start[:n], []byte(text)) {
+			return fd, true
+		}
+	}
+	return 0, false
 }
 
 // memoryExposure returns an error if a job running as uid could read this process's memory despite

@@ -2,6 +2,7 @@ package joblogin
 
 import (
 	"crypto/rand"
+	"encoding/pem"
 	"errors"
 	"fmt"
 	"os"
@@ -100,5 +101,42 @@ func TestUntrustedFindsCopiesOfTheLogin(t *testing.T) {
 	}
 	if err := login.checkNoCopy(rand.Text()); err != nil {
 		t.Error(err)
+	}
+}
+
+func TestUntrustedFindsTheLoginInFilesThatTheJobGets(t *testing.T) {
+	credential, path := rand.Text(), filepath.Join(t.TempDir(), "login")
+	if err := os.WriteFile(path, []byte(credential+"\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	login := Federated{RejectCopies: true, EnvFileText: "ID=" + credential}
+	if err := login.checkNoCopy(credential); !strings.Contains(fmt.Sprint(err), "--env-file") {
+		t.Errorf("an env file: %v", err)
+	}
+	file, err := os.Open(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer file.Close()
+	login = Federated{RejectCopies: true}
+	if err := login.checkNoCopy(credential); !strings.Contains(fmt.Sprint(err), fmt.Sprint("descriptor ", file.Fd())) {
+		t.Errorf("an open file: %v", err)
+	}
+}
+
+func TestUntrustedFindsCopiesOfOtherLogins(t *testing.T) {
+	key := string(pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: []byte(rand.Text() + rand.Text())}))
+	file := filepath.Join(t.TempDir(), "key")
+	if err := os.WriteFile(file, []byte(key), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	t.Setenv("COPY", strings.ReplaceAll(key, "\n", " "))
+	job := Job{Federated: Federated{RejectCopies: true}, Cert: file, Key: file}
+	if _, err := job.loadCertificate(t.Context()); !strings.Contains(fmt.Sprint(err), "the variable COPY") {
+		t.Errorf("a private key: %v", err)
+	}
+	job = Job{Federated: Federated{RejectCopies: true}}
+	if _, err := job.newClient(&cli.Session{Flags: &cli.Globals{TokenFile: file}}); !strings.Contains(fmt.Sprint(err), "--untrusted") {
+		t.Errorf("a token file: %v", err)
 	}
 }

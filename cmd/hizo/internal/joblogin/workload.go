@@ -2,6 +2,7 @@ package joblogin
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/rand"
 	"crypto/tls"
@@ -15,8 +16,6 @@ import (
 	"net/url"
 	"os"
 	"strings"
-	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/spiffe/go-spiffe/v2/svid/jwtsvid"
@@ -27,9 +26,7 @@ import (
 	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/client/cloud"
 	"github.com/hizo/hizo/api/hizov1"
-	"github.com/hizo/hizo/api/name"
 	"github.com/hizo/hizo/cmd/hizo/internal/cli"
-	"github.com/hizo/hizo/cmd/hizo/internal/slurm"
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
 	"github.com/hizo/hizo/transport/outbound"
 )
@@ -52,11 +49,15 @@ type Federated struct {
 	As       string `placeholder:"VAULT[/WORKLOAD]" help:"Use only the bindings of this vault or workload. Needed for a delegated vault unless --pipeline names it, or if several workloads match."`
 
 	RejectCopies bool `kong:"-"` // fail if the job could find a copy of the credential (see checkNoCopy)
+
+	EnvFileText string `kong:"-"` // the content of the job's env files, which RejectCopies also covers
 }
 
-// kubernetesToken is the default path of the pod's projected service account token. The guides in
-// docs/guides mount the token there.
-const kubernetesToken = "/var/run/secrets/hizo/token"
+// kubernetesTokenFile returns the path of the pod's projected service account token. The guides in
+// docs/guides mount the token at the default path.
+func kubernetesTokenFile() string {
+	return cmp.Or(values.Identity(values.KubernetesTokenFile), "/var/run/secrets/hizo/token")
+}
 
 // Limits for fetching an identity token from the platform.
 const (
@@ -126,22 +127,6 @@ func NewClientKey() []byte {
 	return key
 }
 
-// loginCertificate logs in with the certificate that the connection presents.
-func loginCertificate(
-	ctx context.Context, auth hizov1.AuthServiceClient, cert *tls.Certificate, as string, ttl int64,
-) (*hizov1.LoginResponse, error) {
-	if isSVID(cert) {
-		return auth.LoginSPIFFE(ctx, &hizov1.LoginSPIFFERequest{Workload: as, TtlSeconds: ttl})
-	}
-	return auth.LoginCertificate(ctx, &hizov1.LoginCertificateRequest{TtlSeconds: ttl})
-}
-
-// isSVID reports whether a certificate has the form of an X.509-SVID: one URI, with the scheme
-// spiffe.
-func isSVID(cert *tls.Certificate) bool {
-	return cert.Leaf != nil && len(cert.Leaf.URIs) == 1 && cert.Leaf.URIs[0].Scheme == "spiffe"
-}
-
 func fetchSVID(ctx context.Context) (*tls.Certificate, error) {
 	if values.Identity(values.SPIFFESocket) == "" {
 		return nil, errNoWorkloadAPI
@@ -181,10 +166,7 @@ var errNoWorkloadAPI = errors.New("the address of the SPIFFE Workload API is mis
 func (w *Federated) token(ctx context.Context, s *cli.Session, cfg client.Config) (string, error) {
 	switch {
 	case w.Kubernetes:
-		path := kubernetesToken
-		if p := values.Identity(values.KubernetesTokenFile); p != "" {
-			path = p
-		}
+		path := kubernetesTokenFile()
 		token, err := cli.ReadFile(path, maxIdentity)
 		if errors.Is(err, os.ErrNotExist) {
 			return "", fmt.Errorf("no token found in %s: mount a projected one there, or set HIZO_KUBERNETES_TOKEN_FILE to its path", path)
@@ -299,238 +281,4 @@ func githubToken(ctx context.Context, audience string) (string, error) {
 		return "", errors.New("no token came from GitHub: its response is malformed")
 	}
 	return tokenFrom([]byte(response.Value), nil)
-}
-
-// workloadTokens is a token source that keeps a workload's token valid by logging in again or
-// renewing it.
-type workloadTokens struct {
-	// credential returns a StartRequest in which only the login credential is set.
-	credential      func(ctx context.Context) (*hizov1.StartRequest, error)
-	login           func(ctx context.Context) (*hizov1.LoginResponse, error)
-	now             func() time.Time
-	auth            hizov1.AuthServiceClient // client for token renewals; nil disables renewal
-	needsValidToken bool                     // whether a new login requires an unexpired token
-
-	loggedIn atomic.Bool // whether a token has been obtained; can be read without holding mu
-	rejected atomic.Bool // whether the cluster has rejected a token since the last call to get
-	kept     atomic.Bool // whether keepAlive is running
-	// current is a copy of the token that can be read without holding mu; nil after a rejection.
-	current atomic.Pointer[heldToken]
-
-	mu      sync.Mutex
-	report  func(end time.Time) // tells the user how long the login lasts; may be nil
-	token   string
-	renew   time.Time // time after which the token is refreshed
-	expires time.Time
-	// maxExpiry is the latest expiry that renewals can give the token. credentialEnd is the expiry
-	// of the login credential. Both are Unix times in seconds.
-	maxExpiry, credentialEnd int64
-}
-
-type heldToken struct {
-	token   string
-	expires time.Time
-}
-
-// queueTimeout is how long a job waits for a busy cluster when many jobs start at once.
-const queueTimeout = 10 * time.Minute
-
-// retryLogin is the pause after a failed login while the old token is still valid.
-const retryLogin = 10 * time.Second
-
-// discard marks the current token as rejected, so that the next call to t.get logs in again. If a
-// login is already scheduled within retryLogin, the schedule stays unchanged.
-func (t *workloadTokens) discard() {
-	t.rejected.Store(true)
-	t.current.Store(nil)
-}
-
-// get is the client.TokenSource. While keepAlive runs, get does not wait for a refresh unless the
-// token is about to expire, because the platform that issues the job's identity may hang. A login
-// that needs a valid token also revokes that token, so get always waits for such a login.
-func (t *workloadTokens) get(ctx context.Context) (string, error) {
-	if h := t.current.Load(); h != nil && t.kept.Load() && !t.needsValidToken && !t.rejected.Load() &&
-		h.expires.Sub(t.now()) > 2*retryLogin {
-		return h.token, nil
-	}
-	return t.getRefreshed(ctx)
-}
-
-// getRefreshed returns the token, after refreshing it if that is due.
-func (t *workloadTokens) getRefreshed(ctx context.Context) (string, error) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	now := t.now()
-	if t.rejected.Swap(false) && t.renew.Sub(now) > retryLogin {
-		t.renew = now
-	}
-	if t.token != "" && now.Before(t.renew) && now.Before(t.expires) {
-		return t.token, nil
-	}
-	if t.token != "" && t.needsValidToken && !now.Before(t.expires) {
-		// The token has expired, and a new login would require a valid token. Return the expired
-		// token anyway: the cluster still accepts it for renewing leases that were created with it.
-		return t.token, nil
-	}
-	if err := t.refresh(ctx); err != nil {
-		if t.token != "" && now.Before(t.expires) {
-			t.renew = now.Add(retryLogin)
-			return t.token, nil
-		}
-		if t.token != "" && ctx.Err() == nil && !client.IsOutage(err) && !client.IsDenial(err) {
-			// The token has expired and the job cannot log in again. Without a token, the job would
-			// never learn that its access was revoked, so report ErrNoToken.
-			err = fmt.Errorf("%w: %w", client.ErrNoToken, err)
-		}
-		return "", err
-	}
-	return t.token, nil
-}
-
-// Job holds the login flags of commands that run in jobs. If none of the flags is set, the token
-// file is used.
-type Job struct {
-	Federated
-	LoginWorkload string `xor:"who" placeholder:"VAULT/NAME" help:"Log in as this workload with a one-time secret ID. The token stays in memory."`
-	SecretIDFile  string `name:"secret-id-file" type:"path" placeholder:"FILE" help:"File with the secret ID for --login-workload."`
-	Cert          string `xor:"who" and:"cert" type:"path" placeholder:"FILE" help:"Log in with a client certificate or an X.509-SVID (PEM). The login is repeated as needed while the certificate is valid. The token stays in memory."`
-	Key           string `and:"cert" type:"path" placeholder:"FILE" help:"The certificate's private key (PEM)."`
-	KeepIdentity  bool   `help:"Keep the job's GitHub, GitLab, Kubernetes or SPIFFE identity in the command's environment. The command can then log in as this workload."`
-
-	// RetriesLogin is set by a caller that keeps retrying during an outage of the cluster. Connect
-	// then succeeds even if the login fails because of an outage, and the next RPC tries the login
-	// again.
-	RetriesLogin bool `kong:"-"`
-
-	// Shares is set by a caller that will call Share. The job then gets a token at its start if
-	// it cannot get one later.
-	Shares bool `kong:"-"`
-
-	tokens *workloadTokens // token source, set when connecting; nil if the token file is used
-}
-
-// InheritedEnv returns the environment that a command inherits from this process.
-func (c *Job) InheritedEnv() []string {
-	return slurm.ExportAll(values.WithoutCredentials(os.Environ(), c.KeepIdentity, c.GitLab))
-}
-
-// Connect returns an authenticated client. If it has to log in, the token is kept only in memory,
-// and later calls reuse the login's connection.
-func (c *Job) Connect(s *cli.Session) (*client.Client, error) {
-	cl, err := c.newClient(s)
-	if err == nil && c.tokens != nil {
-		if _, err = c.tokens.get(s.Ctx); c.RetriesLogin && client.IsOutage(err) {
-			err = nil
-		}
-	}
-	return cl, err
-}
-
-// LogsIn reports whether the job logs in by itself, instead of using the token file.
-func (c *Job) LogsIn(s *cli.Session) bool {
-	w := c.Federated // a copy, because FromEnvironment changes it
-	return c.LoginWorkload != "" || c.Cert != "" || w.Given() || w.FromEnvironment(s)
-}
-
-// newClient creates the session's client. If the job logs in by itself instead of using the token
-// file, newClient also sets c.tokens.
-func (c *Job) newClient(s *cli.Session) (*client.Client, error) {
-	s.QueueTimeout = queueTimeout
-	if c.LoginWorkload == "" && c.Cert == "" && !c.Given() && !c.FromEnvironment(s) {
-		return s.Connect()
-	}
-	cfg, err := s.CredentialConfig()
-	if err != nil {
-		return nil, err
-	}
-	c.tokens = &workloadTokens{now: time.Now}
-	switch {
-	case c.SPIFFE:
-		err = c.byCertificate(s.Ctx, &cfg, fetchSVID)
-	case c.Given():
-		c.byJWT(s, cfg)
-	case c.Cert != "":
-		err = c.byCertificate(s.Ctx, &cfg, func(context.Context) (*tls.Certificate, error) {
-			load, err := LoadCertificate(c.Cert, c.Key)
-			if err != nil {
-				return nil, err
-			}
-			return load()
-		})
-	default:
-		err = c.bySecretID(s)
-	}
-	if err != nil {
-		return nil, err
-	}
-	cfg.Token, cfg.DiscardToken = c.tokens.get, c.tokens.discard
-	if s.Client, err = client.New(cfg); err != nil {
-		return nil, err
-	}
-	c.tokens.auth = s.Client.Auth()
-	return s.Client, nil
-}
-
-// WithSecretID logs in as a workload with a secret id.
-func WithSecretID(
-	ctx context.Context, s *cli.Session, cl *client.Client, workload, file string, ttl int64,
-) (*hizov1.LoginResponse, error) {
-	request, err := secretIDRequest(s, workload, file, ttl)
-	if err != nil {
-		return nil, err
-	}
-	return cl.Auth().LoginWorkload(ctx, request)
-}
-
-// secretIDRequest builds a login request with the secret ID from a file. If no file is given, it
-// prompts for the secret ID.
-func secretIDRequest(s *cli.Session, workload, file string, ttl int64) (*hizov1.LoginWorkloadRequest, error) {
-	_, err := name.Workload(workload)
-	if err != nil {
-		return nil, err
-	}
-	var id []byte
-	switch {
-	case file != "":
-		id, err = s.ReadSecretFile(file, "secret id")
-	case s.Interactive():
-		id, err = s.Ask("Secret id")
-	default:
-		err = errors.New("the secret id is missing: pass --secret-id-file FILE")
-	}
-	if err != nil {
-		return nil, err
-	}
-	defer clear(id)
-	return &hizov1.LoginWorkloadRequest{
-		Workload: workload, SecretId: string(id), ClientKey: NewClientKey(), TtlSeconds: ttl,
-	}, nil
-}
-
-// WithCertificate logs in with cfg.Certificate, which is an X.509-SVID or a certificate issued by
-// the cluster's CA. For an SVID, the `as` argument selects the vault or workload. The TTL is in
-// seconds, and 0 means the default.
-func WithCertificate(ctx context.Context, cfg client.Config, as string, ttl int64) (*hizov1.LoginResponse, error) {
-	cert, err := cfg.Certificate()
-	if err != nil {
-		return nil, err
-	}
-	cl, err := client.New(cfg)
-	if err != nil {
-		return nil, err
-	}
-	defer cl.Close()
-	return loginCertificate(ctx, cl.Auth(), cert, as, ttl)
-}
-
-// LoadCertificate reads a client certificate and its private key from PEM files.
-func LoadCertificate(cert, key string) (client.Certificate, error) {
-	if key == "" {
-		return nil, errors.New("the certificate's private key is missing: pass --key FILE")
-	}
-	pair, err := tls.LoadX509KeyPair(cert, key)
-	if err != nil {
-		return nil, fmt.Errorf("client certificate: %w", err)
-	}
-	return func() (*tls.Certificate, error) { return &pair, nil }, nil
 }

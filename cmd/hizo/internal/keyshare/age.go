@@ -20,7 +20,7 @@ import (
 // @FILE for a file that contains a recipient.
 func ParseRecipients(flags []string) ([]string, error) {
 	var out []string
-	for _, f := range flags {
+	for i, f := range flags {
 		text := f
 		if path, ok := strings.CutPrefix(f, "@"); ok {
 			b, err := cli.ReadFile(path, 64<<10)
@@ -29,11 +29,18 @@ func ParseRecipients(flags []string) ([]string, error) {
 			}
 			text = string(b)
 		}
-		parsed, err := age.ParseRecipients(strings.NewReader(text))
+		parsed, err := age.ParseRecipients(strings.NewReader(text)) //nolint:staticcheck // also accepts X25519
 		if err != nil || len(parsed) != 1 {
-			return nil, errors.New(
-				"--key-holder takes one age recipient (age1…), or @FILE with one: " +
-					"`hizo operator keygen` generates them")
+			// Never quote the value: it can be a private key.
+			advice := "`hizo operator keygen` generates them"
+			if strings.Contains(text, "AGE-SECRET-KEY-") {
+				advice = "this is a private key, which only its holder may have: " +
+					"pass the public key that `hizo operator keygen` printed"
+			} else if text == f {
+				advice = "put @ before the name of a file; " + advice
+			}
+			return nil, fmt.Errorf("key holder %d: --key-holder takes one age recipient (age1…), or @FILE with one: %s",
+				i+1, advice)
 		}
 		for line := range strings.Lines(text) {
 			if line = strings.TrimSpace(line); line != "" && line[0] != '#' {

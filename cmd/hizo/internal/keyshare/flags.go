@@ -4,23 +4,43 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
-	"slices"
 
+	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/cmd/hizo/internal/cli"
 )
 
 // Flags are the flags that locate the key holders' unseal shares.
 type Flags struct {
-	File      []string `arg:"" optional:"" type:"path" help:"Share files, each containing one share. Equivalent to --share-file."`
 	ShareFile []string `type:"path" sep:"none" placeholder:"FILE" help:"File with an encrypted or plaintext share (default: prompt, or read standard input). Can be repeated."`
 	Identity  string   `short:"i" type:"path" placeholder:"FILE" help:"The age identity that decrypts an encrypted share."`
 }
 
-// ReadShares reads and decrypts the shares. On error it also returns the shares read so far, so
-// that the caller can wipe them.
-func (c *Flags) ReadShares(s *cli.Session) ([][]byte, error) {
+// Submit calls `send` with the decrypted shares and a client, and then wipes the shares. The client
+// has no token, because a share authenticates its own request.
+func (c *Flags) Submit(s *cli.Session, send func(*client.Client, [][]byte) error) error {
+	cfg, err := s.CredentialConfig()
+	if err != nil {
+		return err
+	}
+	cl, err := client.New(cfg)
+	if err != nil {
+		return err
+	}
+	defer cl.Close()
+	shares, err := c.read(s)
+	for _, share := range shares {
+		defer clear(share)
+	}
+	if err != nil {
+		return err
+	}
+	return send(cl, shares)
+}
+
+// read reads and decrypts the shares. On error it also returns the shares read so far.
+func (c *Flags) read(s *cli.Session) ([][]byte, error) {
 	var out [][]byte
-	for _, path := range slices.Concat(c.File, c.ShareFile) {
+	for _, path := range c.ShareFile {
 		b, err := cli.ReadFile(path, cli.MaxInput)
 		if err != nil {
 			return out, fmt.Errorf("share: %w", err)

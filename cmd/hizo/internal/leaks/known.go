@@ -8,6 +8,7 @@ package leaks
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"regexp"
 	"slices"
 	"sync"
@@ -139,10 +140,8 @@ func compareSources(a, b Source) int {
 		cmp.Compare(a.Variable, b.Variable))
 }
 
-func (k *Known) sortedKeys() (keys []knownKey) {
-	for key := range k.sources {
-		keys = append(keys, key)
-	}
-	slices.SortFunc(keys, func(a, b knownKey) int { return compareSources(k.sources[a], k.sources[b]) })
-	return keys
+func (k *Known) sortedKeys() []knownKey {
+	return slices.SortedFunc(maps.Keys(k.sources), func(a, b knownKey) int {
+		return compareSources(k.sources[a], k.sources[b])
+	})
 }

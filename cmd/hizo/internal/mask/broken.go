@@ -61,7 +61,7 @@ func inToken(c byte) bool { return isAlphanumeric(c) || c == '+' || c == '/' || 
 
 // addWindows records the hash of every window of token characters in a value. It skips paths, URLs
 // and JSON, because most of their text is not secret.
-func (p *Patterns) addWindows(v []byte) {
+func (p *patterns) addWindows(v []byte) {
 	if len(v) > maxWindowed || v[0] == '/' || bytes.Contains(v, []byte("://")) || isJSON(v) {
 		return
 	}

@@ -16,7 +16,7 @@ import (
 func TestWrappedValues(t *testing.T) {
 	strip := strings.NewReplacer(mask.Replacement, "", " ", "") // a space at a line's end can belong to the value
 	for _, value := range []string{"QZ7XK9WJ", "QZ7X-K9WJ/VB8N+MH6G_FD5S.AP4O!IU7Y", "QZ7X K9WJ VB8N"} {
-		p := mask.New([]byte(value))
+		p := setOf([]byte(value))
 		for _, gap := range []string{
 			"\n", "\r\n", "\n      ", "   train.py:12\n     ", " │\n│ ", "│\n│", "\n[rank0] ", "\\\n  ", "'\n '",
 			"\x1b[0m \x1b]8;id=1;file:///a.py\x1b\\a.py\x1b]8;;\x1b\\\n  \x1b[1;32m",
@@ -75,7 +75,7 @@ func TestPartsOfValues(t *testing.T) {
 			c.want = c.in
 		}
 		for _, size := range []int{1, len(c.in)} {
-			if got := through(t, mask.New([]byte(c.value)), c.in, size); got != c.want {
+			if got := through(t, setOf([]byte(c.value)), c.in, size); got != c.want {
 				t.Errorf("%s: got %q, want %q", c.value, got, c.want)
 			}
 		}

@@ -26,8 +26,8 @@ const piece = 4 << 10
 // maxPending is the most output, in bytes, that is buffered for an interrupted value.
 const maxPending = 256 << 10
 
-// Patterns are the byte strings to hide. They hold secret values, so call Wipe after use.
-type Patterns struct {
+// patterns are the byte strings to hide.
+type patterns struct {
 	nodes []node
 	root  [256]int32
 
@@ -45,11 +45,11 @@ type node struct {
 	b              byte
 }
 
-// New builds the patterns that mask the given values. Besides the exact value, the patterns match
+// newPatterns builds the patterns that mask the given values. Besides the exact value, they match
 // its individual lines, its form with CRLF line endings, and its base64, URL, hexadecimal, JSON and
 // Go encodings. The same applies to its Parts.
-func New(values ...[]byte) *Patterns {
-	p := &Patterns{nodes: make([]node, 1), windows: map[uint64]struct{}{}, seed: maphash.MakeSeed()}
+func newPatterns(values ...[]byte) *patterns {
+	p := &patterns{nodes: make([]node, 1), windows: map[uint64]struct{}{}, seed: maphash.MakeSeed()}
 	for _, v := range values {
 		if len(v) == 0 {
 			continue
@@ -64,7 +64,7 @@ func New(values ...[]byte) *Patterns {
 	return p
 }
 
-func (p *Patterns) addValue(v []byte) {
+func (p *patterns) addValue(v []byte) {
 	p.add(v)
 	p.addWindows(v)
 	for _, d := range spelling.Of(v) {
@@ -75,7 +75,7 @@ func (p *Patterns) addValue(v []byte) {
 	}
 }
 
-func (p *Patterns) add(pattern []byte) {
+func (p *patterns) add(pattern []byte) {
 	if len(pattern) > piece {
 		// Split the pattern into pieces of nearly equal length. Fixed-size pieces could leave a
 		// very short last piece, which would also match ordinary text.
@@ -102,7 +102,7 @@ func (p *Patterns) add(pattern []byte) {
 }
 
 // step returns the child of a node for a byte, or 0 if there is none.
-func (p *Patterns) step(at int32, b byte) int32 {
+func (p *patterns) step(at int32, b byte) int32 {
 	if at == 0 {
 		return p.root[b]
 	}
@@ -116,7 +116,7 @@ func (p *Patterns) step(at int32, b byte) int32 {
 
 // next returns the node that the search moves to after reading byte b. The node represents the
 // longest pattern prefix that the input currently ends with.
-func (p *Patterns) next(at int32, b byte) int32 {
+func (p *patterns) next(at int32, b byte) int32 {
 	for {
 		if n := p.step(at, b); n != 0 || at == 0 {
 			return n
@@ -126,7 +126,7 @@ func (p *Patterns) next(at int32, b byte) int32 {
 }
 
 // link computes the Aho-Corasick failure link of each node, in breadth-first order.
-func (p *Patterns) link() {
+func (p *patterns) link() {
 	queue := []int32{0}
 	for i := 0; i < len(queue); i++ {
 		at := queue[i]
@@ -140,22 +140,14 @@ func (p *Patterns) link() {
 	}
 }
 
-// Wipe overwrites the patterns. Maskers that use them must have been closed.
-func (p *Patterns) Wipe() {
-	clear(p.nodes[:cap(p.nodes)])
-	p.nodes = make([]node, 1)
-	p.root = [256]int32{}
-	clear(p.windows)
-}
-
 // Masker is an io.WriteCloser that writes to another writer with all patterns replaced. It may be
 // used by several goroutines.
 type Masker struct {
-	set *Set // supplies newer patterns; nil if they never change
+	set *Set // supplies newer patterns
 	w   io.Writer
 
 	mu      sync.Mutex
-	p       *Patterns
+	p       *patterns
 	at      int32
 	pending []byte // buffered bytes that may be the start of a pattern
 	marks   []mark // one for each pending byte
@@ -174,18 +166,13 @@ const (
 	control // part of an escape sequence
 )
 
-// Masker creates a Masker that writes to w.
-func (p *Patterns) Masker(w io.Writer) *Masker { return &Masker{p: p, w: w} }
-
 // Write masks b and writes the result. It holds back trailing bytes that could be the start of a
 // secret value.
 func (m *Masker) Write(b []byte) (int, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if m.set != nil {
-		if p := m.set.latest(); p != m.p {
-			m.use(p)
-		}
+	if p := m.set.latest(); p != m.p {
+		m.use(p)
 	}
 	for _, c := range b {
 		m.at = m.p.next(m.at, c)

@@ -14,9 +14,15 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/mask"
 )
 
+func setOf(values ...[]byte) *mask.Set {
+	var s mask.Set
+	s.Put("test", values...)
+	return &s
+}
+
 // through writes text to a Masker in chunks of the given sizes, repeating the last size, and
 // returns the output.
-func through(t testing.TB, p *mask.Patterns, text string, sizes ...int) string {
+func through(t testing.TB, p *mask.Set, text string, sizes ...int) string {
 	t.Helper()
 	var out bytes.Buffer
 	m := p.Masker(&out)
@@ -54,7 +60,7 @@ func TestMasks(t *testing.T) {
 		{"on a terminal", "two\nlines", "two\r\nlines", "****"},
 		{"single lines", key, "line MIIEvQIBADANBg and } and kqhkiG9w0BAQ", "line **** and } and ****"},
 	} {
-		p := mask.New([]byte(c.value))
+		p := setOf([]byte(c.value))
 		for size := 1; size <= len(c.in); size++ {
 			if got := through(t, p, c.in, size); got != c.want {
 				t.Errorf("%s, chunks of %d: got %q, want %q", c.name, size, got, c.want)
@@ -67,7 +73,7 @@ func TestMasks(t *testing.T) {
 // of three alignments.
 func TestMasksInsideBase64(t *testing.T) {
 	value := "correct horse battery"
-	p := mask.New([]byte(value))
+	p := setOf([]byte(value))
 	for before := range 6 {
 		for after := range 4 {
 			text := strings.Repeat("u", before) + value + strings.Repeat("z", after)
@@ -81,7 +87,7 @@ func TestMasksInsideBase64(t *testing.T) {
 }
 
 func TestOverlappingValues(t *testing.T) {
-	p := mask.New([]byte("abcd"), []byte("cdef"), []byte("bc"))
+	p := setOf([]byte("abcd"), []byte("cdef"), []byte("bc"))
 	if got := through(t, p, "1abcdef2bc3abc4def", 1); got != "1****2****3a****4def" {
 		t.Errorf("got %q", got)
 	}
@@ -90,7 +96,7 @@ func TestOverlappingValues(t *testing.T) {
 // The Masker buffers only bytes that could be the start of a value.
 func TestHoldsBackOnlyBeginnings(t *testing.T) {
 	var out bytes.Buffer
-	m := mask.New([]byte("hunter2")).Masker(&out)
+	m := setOf([]byte("hunter2")).Masker(&out)
 	fmt.Fprint(m, "password: ")
 	if out.String() != "password: " {
 		t.Errorf("held back an innocent prompt: %q", out.String())
@@ -111,16 +117,8 @@ func TestLongValuesInPieces(t *testing.T) {
 	for i := range long {
 		long[i] = 'a' + byte(r.IntN(26))
 	}
-	if got := through(t, mask.New(long), "<"+string(long)+">", 999); got != "<****>" {
+	if got := through(t, setOf(long), "<"+string(long)+">", 999); got != "<****>" {
 		t.Errorf("%d bytes came through", len(got))
-	}
-}
-
-func TestWipe(t *testing.T) {
-	p := mask.New([]byte("hunter2"))
-	p.Wipe()
-	if got := through(t, p, "hunter2", 7); got != "hunter2" {
-		t.Errorf("patterns are still there: %q", got)
 	}
 }
 
@@ -129,7 +127,7 @@ type broken struct{}
 func (broken) Write([]byte) (int, error) { return 0, io.ErrClosedPipe }
 
 func TestWriteErrorsAreReported(t *testing.T) {
-	if _, err := mask.New([]byte("x")).Masker(broken{}).Write([]byte("text")); err != io.ErrClosedPipe {
+	if _, err := setOf([]byte("x")).Masker(broken{}).Write([]byte("text")); err != io.ErrClosedPipe {
 		t.Errorf("got %v", err)
 	}
 }
@@ -147,7 +145,7 @@ func FuzzMask(f *testing.F) {
 		}
 		r := rand.New(rand.NewPCG(seed, 0))
 		text += a + text + b + a // make sure that both values occur in the text
-		p := mask.New([]byte(a), []byte(b))
+		p := setOf([]byte(a), []byte(b))
 		whole := through(t, p, text, len(text))
 		sizes := make([]int, 8)
 		for i := range sizes {
@@ -171,7 +169,7 @@ func FuzzMask(f *testing.F) {
 }
 
 func BenchmarkMask(b *testing.B) {
-	p := mask.New([]byte("correct horse battery staple"), []byte("hunter2"))
+	p := setOf([]byte("correct horse battery staple"), []byte("hunter2"))
 	line := bytes.Repeat([]byte("epoch 12 loss 0.3141 accuracy 0.9512\n"), 100)
 	m := p.Masker(io.Discard)
 	b.SetBytes(int64(len(line)))

@@ -20,7 +20,7 @@ type Set struct {
 	current  map[string][]string // by source
 	lastPut  map[string]int      // the value of puts when each value was last put
 	puts     int
-	patterns *Patterns // nil if they must be built again
+	patterns *patterns // nil if they must be built again
 }
 
 // Put replaces the current values of a source, such as a variable, and returns those that the Set did
@@ -74,7 +74,7 @@ func (s *Set) dropReplaced() {
 
 // latest returns the patterns of the values. It builds them only when there is output to mask, so
 // that many calls of Put cost one build.
-func (s *Set) latest() *Patterns {
+func (s *Set) latest() *patterns {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.patterns == nil {
@@ -82,7 +82,7 @@ func (s *Set) latest() *Patterns {
 		for v := range s.lastPut {
 			values = append(values, []byte(v))
 		}
-		s.patterns = New(values...)
+		s.patterns = newPatterns(values...)
 	}
 	return s.patterns
 }
@@ -91,7 +91,7 @@ func (s *Set) latest() *Patterns {
 func (s *Set) Masker(w io.Writer) *Masker { return &Masker{p: s.latest(), set: s, w: w} }
 
 // use switches to other patterns, and keeps the partial matches of the values that both have.
-func (m *Masker) use(p *Patterns) {
+func (m *Masker) use(p *patterns) {
 	old := m.p
 	same := make([]int32, len(old.nodes)) // the node of p with the same text, or 0
 	for at := range old.nodes {           // a node comes before its children

@@ -47,8 +47,9 @@ func Start(
 				"but rotation %d is still open because of --wait-for-consumers or --revoke-issued: "+
 				"`hizo rotation status %s`", attempt, secret)}
 		}
-		return nil, &cli.RotationFailedError{Text: fmt.Sprintf("no new rotation began: rotation %d has made its value current, and the value before it is valid"+
-			" until %s. Run it again after that, or revoke both values with --now", attempt, cli.FormatTime(before.GetRetiresUnix()))}
+		return nil, &cli.RotationFailedError{Text: fmt.Sprintf("no new rotation began: rotation %d has made its value "+
+			"current, and the value before it is valid until %s. Run it again after that, or revoke both values with "+
+			"`hizo rotation run %s --now`", attempt, cli.FormatTime(before.GetRetiresUnix()), secret)}
 	}
 	noteRecipients(s, before)
 	if before.GetAttempts() == attempt && before.GetStage() == "retiring" {

@@ -10,6 +10,7 @@ import (
 	"fmt"
 	"net"
 	"net/http"
+	"net/url"
 	"os"
 	"path/filepath"
 	"runtime"
@@ -144,6 +145,28 @@ func Enclosing() string {
 	return ""
 }
 
+// OverridesVariable holds the variables that nested runs have set, which take precedence over those
+// of the run that serves the socket. It is a URL query of NAME=REFERENCE. An empty reference means
+// that the variable holds a literal value or a path, which the socket's value must not replace.
+const OverridesVariable = "HIZO_RUN_OVERRIDES"
+
+// Overrides returns the content of OverridesVariable.
+func Overrides() url.Values {
+	overrides, _ := url.ParseQuery(os.Getenv(OverridesVariable)) // only `hizo run` writes it
+	return overrides
+}
+
+// servedByUs reports whether this user serves the socket at path, to which conn is connected. After
+// a run has ended, another user could create a socket at the same path. If the kernel does not name
+// the peer, the owner of the socket's directory counts.
+func servedByUs(conn net.Conn, path string) bool {
+	if uid, err := sockpeer.UID(conn); err == nil {
+		return int(uid) == os.Geteuid()
+	}
+	dir, err := os.Lstat(filepath.Dir(path))
+	return err == nil && ours(dir)
+}
+
 // roundTrip sends a request to the run at path. The connection is closed when the request's context
 // is done.
 func roundTrip(path string, r *http.Request) (resp *http.Response, _ error) {
@@ -152,8 +175,7 @@ func roundTrip(path string, r *http.Request) (resp *http.Response, _ error) {
 		return nil, fmt.Errorf("the enclosing `hizo run` has ended (%w): pass --no-socket, or unset %s", err, Variable)
 	}
 	context.AfterFunc(r.Context(), func() { conn.Close() })
-	// After the run has ended, another user could create a socket at the same path.
-	if uid, err := sockpeer.UID(conn); err == nil && int(uid) != os.Geteuid() {
+	if !servedByUs(conn, path) {
 		return nil, fmt.Errorf("%s belongs to another user: pass --no-socket, or unset %s", path, Variable)
 	}
 	if err = r.Write(conn); err == nil {

@@ -1,6 +1,7 @@
 package runsocket
 
 import (
+	"net"
 	"os"
 	"path/filepath"
 	"testing"
@@ -32,6 +33,23 @@ func TestSweepRemovesOnlyTheSocketsOfKilledRuns(t *testing.T) {
 		Sweep(age)
 		if _, err := os.Stat(s.Path); os.IsNotExist(err) != c.removed {
 			t.Errorf("%s: %v", name, err)
+		}
+	}
+}
+
+// As on macOS, the kernel does not name the peer of a net.Pipe.
+func TestOwnerOfTheDirectoryStandsInForAnUnknownPeer(t *testing.T) {
+	conn, _ := net.Pipe()
+	own, other := t.TempDir(), "/"
+	if os.Geteuid() == 0 {
+		other = t.TempDir()
+		if err := os.Chown(other, 65534, -1); err != nil {
+			t.Skip(err)
+		}
+	}
+	for dir, want := range map[string]bool{own: true, other: false, own + "/absent": false} {
+		if got := servedByUs(conn, filepath.Join(dir, fileName)); got != want {
+			t.Errorf("%s: got %t", dir, got)
 		}
 	}
 }

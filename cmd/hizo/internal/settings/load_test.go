@@ -35,6 +35,11 @@ func TestMistakes(t *testing.T) {
 		"pipelines: {ml/p: {env: {A: 'hizo-lease://ml/r#password'}}}":                               "no such lease role",
 		"pipelines: {ml/p: {identities: [dup]}, ml/q: {identities: [dup]}}":                         "runs one pipeline",
 		"pipelines: {ml/p: {env: {A: 'x://{hizo://ml/db#u}:hunter2@h'}}}":                           "holds a password",
+		"vaults: {cv: {}}":                                                                          "also defined at c/main.yaml:1",
+		"secrets: {&k ml/x: {}, *k : {}}":                                                           "expected a name as the key",
+		"pipelines: {ml/p: {allow: [ann]}}":                                                         "expected user/NAME",
+		"bindings: {ml/b: {issuer: i, workload: ml/dup, match: {a: b}}}":                            "without a prefix",
+		"issuers: {i: {trust-domain: d, url: 'https://x'}}":                                         "trust-domain and bundle together",
 		"pipelines: {ml/p: null}":                                                                   "no such key",
 		"pipelines: {ml/p: &x {}, ml/q: *x}":                                                        "aliases",
 		"policies: {p: {text: 'permit (principal, action == Hizo::Action::\"injet\", resource);'}}": "line 1, column",
@@ -52,10 +57,17 @@ func TestMistakes(t *testing.T) {
 			"outside": "x", "c/.git/config": "x", "c/key.pem": "-----BEGIN PRIVATE KEY-----\n",
 		})
 		files := must(Load("c"))
-		if files.CheckReferences(); files.Err() == nil || !strings.Contains(files.Err().Error(), want) ||
+		if files.CheckReferences() == nil || !strings.Contains(files.Err().Error(), want) ||
 			strings.Contains(files.Err().Error(), "hunter2") {
 			t.Errorf("%s: got %v, want %s", text, files.Err(), want)
 		}
+	}
+}
+
+func TestNullRemovesNothingWithinAFolder(t *testing.T) {
+	writeTree(t, map[string]string{"c/a.yaml": "vaults: {ml: {}}", "c/b.yaml": "vaults: null"})
+	if err := must(Load("c")).Err(); err == nil || !strings.Contains(err.Error(), "also defined at") {
+		t.Error(err)
 	}
 }
 
@@ -80,12 +92,12 @@ func TestSymbolicLinksAreNotRead(t *testing.T) {
 
 // A pasted secret replaces each key and each value of a file with all kinds of objects in turn.
 func TestMistakesDoNotQuoteTheInput(t *testing.T) {
-	const text = `vaults: { ml : { max-age : 1h , shares : { ml/db : [ nlp ] } } }
+	const text = `vaults: { ml : { max-age : 1h , shares : { hizo://ml/db : [ nlp ] } } }
 secrets: { ml/db : { owner : x } }
 workloads: { ml/w : { disabled : true } }
 issuers: { i : { url : 'https://x' , algorithm : [ RS256 ] } }
 bindings: { ml/b : { issuer : i , workload : w , condition : 'context.claims.hasTag("a")' } }
-pipelines: { ml/p : { identities : [ w ] , allow : [ ann ] , env : { A : encrypted } , all-fields : [ 'hizo://ml/db#*' ] } }
+pipelines: { ml/p : { identities : [ w ] , allow : [ user/ann ] , env : { A : encrypted } , all-fields : [ 'hizo://ml/db#*' ] } }
 policies: { p : { text : 'forbid(principal,action==Hizo::Action::"inject",resource);' } }
 rotations: { ml/db : { cron : '@daily' , tz : UTC , target : redis , options : { admin : ml/db } } }
 lease-roles: { ml/r : { kind : redis , admin : ml/db , limit : 5 , options : { host : h } } }
@@ -101,7 +113,7 @@ upstreams: { ml/u : { kind : http , secret : ml/db , lease-role : ml/r , options
 		for _, pasted := range []string{"hunter2", "Hunter2!", "*hunter2", "hizo://hunter2!"} {
 			words[i] = pasted
 			files := load(t, strings.Join(words, " "))
-			if files.CheckReferences(); files.Err() != nil && strings.Contains(files.Err().Error(), "unter2") {
+			if files.CheckReferences() != nil && strings.Contains(files.Err().Error(), "unter2") {
 				t.Errorf("%s in place of %s: %v", pasted, word, files.Err())
 			}
 		}
@@ -113,13 +125,13 @@ func TestOverlay(t *testing.T) {
 	writeTree(t, map[string]string{
 		"base/a.yaml": `vaults: {ml: }
 pipelines:
-  ml/debug: {allow: [ann]}
-  ml/train: {allow: [ann, bob], env: {A: encrypted, B: encrypted}}
+  ml/debug: {allow: [user/ann]}
+  ml/train: {allow: [user/ann, user/bob], env: {A: encrypted, B: encrypted}}
 rotations: {ml/db: {every: 1d, target: redis, options: {host: staging, port: 010, ca: "@ca.pem", x: "@@y"}}}`,
 		"base/ca.pem": "staging CA",
 		"prod/a.yaml": `pipelines:
   ml/debug: null
-  ml/train: {allow: [cy], env: {B: null}}
+  ml/train: {allow: [user/cy], env: {B: null}}
 rotations: {ml/db: {options: {host: no, ca: "@ca.pem"}}}`,
 		"prod/ca.pem": "production CA",
 	})

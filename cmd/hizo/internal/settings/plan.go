@@ -5,12 +5,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"reflect"
 	"slices"
 	"strings"
-
-	"google.golang.org/grpc/metadata"
 
 	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/hizov1"
@@ -31,10 +28,12 @@ type Plan struct {
 	Notes        []string `json:"notes"`
 	Steps        []Step   `json:"-"`
 
-	cl    *client.Client
-	files *Files
-	have  *State
-	next  *Config // the state after the last step, including the objects that the files lack
+	cl        *client.Client
+	files     *Files
+	have      *state
+	next      *Config             // the state after the last step, including the objects that the files lack
+	written   map[string][]string // the names of the created and updated objects, by kind
+	recreated []string            // the objects that cannot be updated in place; see order
 }
 
 // Change is the difference in one object.
@@ -45,169 +44,144 @@ type Change struct {
 	Diff   []string `json:"diff"` // lines that start with "- " or "+ "
 }
 
-// NewPlan compares files with the cluster, and changes nothing. With prune, the plan also deletes the
-// objects that the files lack, in the vaults that they list. It returns Mistakes if the files are invalid.
+// NewPlan compares files with the cluster, and changes nothing there. With prune, the plan also deletes the
+// objects that the files lack, in the vaults that they list. It returns Files.Err if the files are invalid.
+// It adapts files to the cluster, so load them again for another plan.
 func NewPlan(ctx context.Context, cl *client.Client, files *Files, prune bool) (*Plan, error) {
 	if err := files.Err(); err != nil {
 		return nil, err
-	}
-	p := &Plan{
-		Hash: files.Hash, cl: cl, files: files, next: &Config{}, Access: []string{}, Destinations: []string{},
-		Incomplete: []string{}, Changes: []Change{}, Missing: []string{}, Unlisted: []string{}, Notes: []string{},
-	}
-	var err error
-	if p.have, err = p.read(ctx); err != nil {
-		return nil, err
-	}
-	if files.Policies != nil && !p.have.global {
-		return nil, errors.New("only a cluster-wide SecurityEngineer or Auditor can compare policies: " +
-			"move them to other files")
 	}
 	status, err := cl.Cluster().Status(ctx, &hizov1.StatusRequest{})
 	if err != nil {
 		return nil, err
 	}
-	p.Cluster = strings.TrimSpace(status.GetClusterName() + " " + status.GetClusterId())
-	p.merge(prune)
+	p := &Plan{
+		Cluster: strings.TrimSpace(status.GetClusterName() + " " + status.GetClusterId()), Hash: files.Hash,
+		Access: []string{}, Destinations: []string{}, Incomplete: []string{}, Changes: []Change{}, Notes: []string{},
+		Unlisted: []string{}, cl: cl, files: files, next: newConfig(), written: map[string][]string{},
+	}
+	if p.have, err = p.read(ctx); err != nil {
+		return nil, err
+	}
 	p.keepClusterChoices()
-	if files.checkReferences(&p.have.Config, p.next); files.Err() != nil {
-		return nil, files.Err()
+	p.compare(prune)
+	newVaults := without(keys(files.Vaults), p.have.vaults)
+	const beyondTeam = "only a cluster-wide SecurityEngineer can apply them"
+	switch {
+	case p.have.global:
+	case len(newVaults) > 0:
+		return nil, fmt.Errorf("the files list the vault %s, in which you have no role: %s", newVaults[0], beyondTeam)
+	case files.Policies != nil || !reflect.DeepEqual(p.have.Issuers, p.next.Issuers):
+		return nil, errors.New("the files have policies or change an issuer: " + beyondTeam)
 	}
-	if p.diff(); len(p.Changes) == 0 {
-		return p, nil
-	}
-	if !p.have.global && slices.ContainsFunc(p.Changes, func(c Change) bool {
-		return c.Kind == "issuer" || c.Kind == "vault" && c.Action == "create"
-	}) {
-		return nil, errors.New("the files change an issuer, or list a vault in which you have no role: " +
-			"ask a cluster-wide SecurityEngineer to apply them")
-	}
-	if err := p.checkTargets(ctx); err != nil {
+	files.checkReferences(p.next, p.writes)
+	if err := cmp.Or(p.checkTargets(ctx), files.Err()); err != nil {
 		return nil, err
 	}
 	p.findMissing()
 	p.findMisspelled(ctx)
-	if err := p.order(prune); err != nil {
-		return nil, err
+	for _, n := range newVaults {
+		add(p, "create vault "+n, cl.Vaults().CreateVault, &hizov1.CreateVaultRequest{Name: n})
+	}
+	if len(p.Missing) == 0 {
+		p.order()
+	}
+	if len(p.recreated) > 0 && !prune {
+		return nil, fmt.Errorf("to make these changes together safely, %s must be deleted and created again: "+
+			"apply that change separately, or pass --prune", strings.Join(p.recreated, ", "))
 	}
 	return p, p.findNewAccess(ctx)
 }
 
-func (p *Plan) read(ctx context.Context) (*State, error) {
-	return Read(ctx, p.cl, append([]string{}, keys(p.files.Vaults)...))
+func (p *Plan) read(ctx context.Context) (*state, error) {
+	return read(ctx, p.cl, func(vault string) bool { return p.files.Vaults[vault] != nil })
 }
 
-// merge computes p.next.
-func (p *Plan) merge(prune bool) {
-	for _, k := range kinds {
-		want, next := k.in(&p.files.Config), emptyMap(k.in(p.next))
-		k.in(p.next).Set(next)
-		if prune && k.clusterWide() && want.IsNil() && k.in(&p.have.Config).Len() > 0 && p.have.global {
-			p.note("the cluster's %s are kept, because the files lack that section: `%[1]s: {}` prunes them all", k.key)
-		}
-		for n, object := range want.Seq2() {
-			clone := reflect.New(object.Type().Elem())
-			clone.Elem().Set(object.Elem())
-			next.SetMapIndex(n, clone)
-		}
-		for _, n := range mapKeys(k.in(&p.have.Config)) {
-			object := k.get(&p.have.Config, n)
-			switch {
-			case k.get(p.next, n).IsValid():
-				continue
-			case k.clusterWide() && want.IsNil(), k.key == "secrets" && object.Elem().IsZero(),
-				k.key == "workloads" && p.have.Workloads[n].Disabled:
-			case !prune || k.key == "secrets":
-				p.Unlisted = append(p.Unlisted, k.noun+" "+n)
-			case k.key == "workloads": // a workload cannot be deleted
-				object = reflect.ValueOf(&Workload{Disabled: true})
-			default:
-				continue
-			}
-			next.SetMapIndex(reflect.ValueOf(n), object)
-		}
-	}
+func (p *Plan) note(format string, args ...any) { appendf(&p.Notes, format, args...) }
+
+func appendf(list *[]string, format string, args ...any) {
+	*list = append(*list, fmt.Sprintf(format, args...))
 }
 
-// keepClusterChoices copies to p.next what the files must not undo, and what the cluster fills in.
+// writes reports whether the plan creates or updates an object.
+func (p *Plan) writes(i id) bool { return slices.Contains(p.written[i.kind], i.name) }
+
+// keepClusterChoices copies to the files' objects what they must not undo, and what the cluster fills in.
 func (p *Plan) keepClusterChoices() {
+	p.have.omitDefaultAudience(p.files.Issuers)
 	for _, n := range keys(p.files.Workloads) {
-		if old := p.have.Workloads[n]; old != nil && old.Disabled && !p.next.Workloads[n].Disabled {
-			p.next.Workloads[n].Disabled = true
+		if next, old := p.files.Workloads[n], p.have.Workloads[n]; old != nil && old.Disabled && !next.Disabled {
+			next.Disabled = true
 			p.note("workload %s stays disabled: `hizo workload enable %[1]s` enables it", n)
 		}
 	}
 	for _, n := range keys(p.files.Pipelines) {
-		next, old := p.next.Pipelines[n], cmp.Or(p.have.Pipelines[n], &Pipeline{})
-		for _, user := range without(next.Allow, old.Allow) {
-			if p.have.users[user] {
-				if next.Allow = without(next.Allow, []string{user}); len(next.Allow) == 0 {
-					next.Allow = nil
-				}
-				p.note("%s is disabled, and is not allowed to run %s", user, n)
+		next, old := p.files.Pipelines[n], cmp.Or(p.have.Pipelines[n], &Pipeline{})
+		for _, who := range without(next.Allow, old.Allow) {
+			if disabled, exists := p.have.users[who]; disabled {
+				next.Allow = union(without(next.Allow, []string{who}))
+				p.note("%s is disabled, and is not allowed to run %s", who, n)
+			} else if user, isUser := strings.CutPrefix(who, "user/"); isUser && !exists && p.have.global {
+				appendf(&p.Missing, "user %s: create it with `hizo user create %[1]s`", user)
 			}
 		}
 	}
-	for _, i := range p.next.Issuers {
-		if slices.Equal(i.Audience, []string{p.have.audience}) {
-			i.Audience = nil
-		}
-	}
 	for _, n := range keys(p.files.Rotations) {
-		next, old := p.next.Rotations[n], p.have.Rotations[n]
-		if old == nil {
-			continue
-		}
+		next, old := p.files.Rotations[n], cmp.Or(p.have.Rotations[n], &Rotation{})
 		if old.Paused && !next.Paused {
 			next.Paused = true
 			p.note("rotation %s stays paused: `hizo rotation resume %[1]s` resumes it", n)
 		}
-		if old.Target != next.Target {
-			continue
-		}
-		if next.Target == "postgresql" && next.Options != nil && next.Options["mode"] == "" {
-			next.Options = completeMode(next.Options, old.Options)
-		}
-		if p.have.oneValue[n] && !next.Revoke && !old.Revoke && maps.Equal(old.Options, next.Options) {
-			next.Grace = old.Grace // such an account has no grace period
+		if old.Target == next.Target {
+			next.complete(old, p.have.oneValue[n])
 		}
 	}
 }
 
-// completeMode returns the options that the cluster stores for a PostgreSQL rotation that names no mode.
-func completeMode(given, stored map[string]string) map[string]string {
-	options := maps.Clone(given)
-	if given["roles"] == "" {
-		options["mode"], options["roles"] = stored["mode"], stored["roles"]
-	} else if given["admin"] != "" {
-		options["mode"] = "alternating"
-	}
-	maps.DeleteFunc(options, func(_, value string) bool { return value == "" })
-	return options
-}
-
-func (p *Plan) note(format string, args ...any) {
-	p.Notes = append(p.Notes, fmt.Sprintf(format, args...))
-}
-
-// diff lists the objects that differ between p.have and p.next.
-func (p *Plan) diff() {
-	for _, k := range kinds {
-		names := slices.Concat(mapKeys(k.in(&p.have.Config)), mapKeys(k.in(p.next)))
-		slices.Sort(names)
-		for _, n := range slices.Compact(names) {
-			old, next, action := k.get(&p.have.Config, n), k.get(p.next, n), "update"
-			switch {
-			case !old.IsValid():
-				action = "create"
-			case !next.IsValid():
-				action = "delete"
-			case reflect.DeepEqual(old.Interface(), next.Interface()):
+// compare fills in p.next, p.written and p.Changes.
+func (p *Plan) compare(prune bool) {
+	have, want := p.have.objects(), p.files.objects()
+	for _, kind := range kinds {
+		for _, n := range union(mapKeys(p.have.section(kind)), mapKeys(p.files.section(kind))) {
+			i := id{kind, n}
+			old, next := have[i], want[i]
+			if next == nil {
+				next = p.unlisted(i, old, prune)
+			}
+			p.next.section(kind).SetMapIndex(reflect.ValueOf(n), reflect.ValueOf(next))
+			if reflect.DeepEqual(old, next) {
 				continue
 			}
-			p.Changes = append(p.Changes, Change{action, k.noun, n, diffLines(flatten("", old), flatten("", next))})
+			action := "update"
+			if old == nil {
+				action = "create"
+			}
+			if next == nil {
+				action = "delete"
+			} else {
+				p.written[kind] = append(p.written[kind], n)
+			}
+			p.Changes = append(p.Changes, Change{action, i.noun(), n, diffLines(flatten(old), flatten(next))})
 		}
 	}
+}
+
+// unlisted returns what becomes of an object that the files lack, or nil if it is deleted.
+func (p *Plan) unlisted(i id, old any, prune bool) any {
+	unmanaged := clusterWide(i.kind) && p.files.section(i.kind).IsNil()
+	switch {
+	case unmanaged && (!prune || !p.have.global):
+	case reflect.DeepEqual(old, &Secret{}), reflect.DeepEqual(old, &Workload{Disabled: true}): // nothing to prune
+	case unmanaged:
+		p.note("%v is kept, because the files have no section %s", i, i.kind)
+	case !prune || i.kind == "secrets":
+		p.Unlisted = append(p.Unlisted, i.String())
+	case i.kind == "workloads": // a workload cannot be deleted
+		return &Workload{Disabled: true}
+	default:
+		return nil
+	}
+	return old
 }
 
 // diffLines returns the entries that only a has, and then those that only b has. A text of several lines
@@ -225,114 +199,53 @@ func diffLines(a, b []string) []string {
 	return lines
 }
 
-// changed returns the names of the objects of a kind that undergo one of the actions.
-func (p *Plan) changed(noun string, actions ...string) (names []string) {
-	for _, c := range p.Changes {
-		if c.Kind == noun && slices.Contains(actions, c.Action) {
-			names = append(names, c.Name)
-		}
-	}
-	return names
-}
-
-// written returns the names of the objects of a kind that are created or updated.
-func (p *Plan) written(noun string) []string { return p.changed(noun, "create", "update") }
-
-// checkTargets checks the rotations against the targets and options that the cluster supports.
-func (p *Plan) checkTargets(ctx context.Context) error {
-	if len(p.written("rotation")) == 0 {
-		return nil
-	}
-	described, err := p.cl.Rotations().DescribeTargets(ctx, &hizov1.DescribeTargetsRequest{})
-	if err != nil {
-		return err
-	}
-	options := map[string][]string{}
-	for _, target := range described.GetTargets() {
-		options[target.GetKind()] = []string{}
-		for _, option := range target.GetOptions() {
-			options[target.GetKind()] = append(options[target.GetKind()], option.GetName())
-		}
-	}
-	for _, n := range p.written("rotation") {
-		r := p.next.Rotations[n]
-		known, supported := options[r.Target]
-		if !supported {
-			p.files.failKey("the cluster lacks this target: use one of "+strings.Join(keys(options), ", "),
-				"rotations", n, "target")
-			continue
-		}
-		for _, option := range without(keys(r.Options), known) {
-			p.files.failKey("unknown option: "+suggest(option, known, "use one of "+strings.Join(known, ", ")),
-				"rotations", n, "options", option)
-		}
-	}
-	return p.files.Err()
-}
-
-// findMissing lists the secrets, users and vaults whose absence would make a step fail.
+// findMissing lists the secrets, vaults and shares whose absence would make a step fail.
 func (p *Plan) findMissing() {
-	missing := map[string]bool{}
-	needVault := func(vault string) {
-		if p.have.global && p.next.Vaults[vault] == nil && !slices.Contains(p.have.vaults, vault) {
-			missing[fmt.Sprintf("vault %s: create it with `hizo vault create %[1]s`", vault)] = true
+	vaults := union(p.have.vaults, keys(p.next.Vaults))
+	for _, r := range p.files.references {
+		switch n := r.to.name; {
+		case !p.writes(r.from):
+		case r.to.kind == "secrets" && p.have.Secrets[n] == nil:
+			appendf(&p.Missing, "secret %s: store it with `hizo secret put %[1]s FIELD`", n)
+		case r.to.kind == "vaults" && p.have.global && !slices.Contains(vaults, n):
+			appendf(&p.Missing, "vault %s: create it with `hizo vault create %[1]s`", n)
 		}
 	}
-	secrets := p.written("secret")
-	for _, n := range p.written("rotation") {
-		secrets = append(secrets, n, p.next.Rotations[n].Options["admin"])
+	for _, n := range p.written["pipelines"] {
+		p.findMissingShares(n)
 	}
-	for _, n := range p.written("lease role") {
-		secrets = append(secrets, p.next.LeaseRoles[n].Admin)
-	}
-	for _, n := range p.written("upstream") {
-		secrets = append(secrets, p.next.Upstreams[n].Secret)
-	}
-	for _, s := range p.newShares() {
-		if kind, object := targetOf(s.GetResource()); kind == "secrets" {
-			secrets = append(secrets, object)
-		}
-		needVault(s.GetWith())
-	}
-	for _, n := range secrets {
-		if n != "" && p.have.Secrets[n] == nil {
-			missing[fmt.Sprintf("secret %s: store it with `hizo secret put %[1]s FIELD`", n)] = true
-		}
-	}
-	for _, n := range p.written("pipeline") {
-		for _, who := range p.next.Pipelines[n].Allow {
-			user, isUser := strings.CutPrefix(who, "user/")
-			if _, exists := p.have.users[who]; isUser && p.have.users != nil && !exists {
-				missing[fmt.Sprintf("user %s: create it with `hizo user create %[1]s`", user)] = true
-			}
-		}
-		for _, variable := range keys(p.next.Pipelines[n].Env) {
-			for _, ref := range name.References(p.next.Pipelines[n].Env[variable]) {
-				kind, object := targetOf(ref)
-				if old := p.have.Pipelines[n]; old == nil || old.Env[variable] != p.next.Pipelines[n].Env[variable] {
-					needVault(vaultOf(object))
-				}
-				if kind == "secrets" && p.next.Vaults[vaultOf(object)] != nil && p.have.Secrets[object] == nil {
-					p.note("pipeline %s cannot run until you store the secret %s for %s", n, object, variable)
-				}
-			}
-		}
-	}
-	p.Missing = append(p.Missing, keys(missing)...)
+	p.Missing = append([]string{}, union(p.Missing)...)
 }
 
-// findMisspelled notes the fields and workloads that the changes name, but that do not exist. The cluster
-// accepts both, because they can be added later.
+// findMissingShares lists the shares that a pipeline's new variables need from vaults that the files do not
+// list. For the listed vaults, see checkPipelines.
+func (p *Plan) findMissingShares(pipeline string) {
+	old, vault := cmp.Or(p.have.Pipelines[pipeline], &Pipeline{}), name.VaultOf(pipeline)
+	for variable, text := range p.next.Pipelines[pipeline].Env {
+		for _, ref := range name.References(text) {
+			resource, owner := sharedResource(ref)
+			if text != old.Env[variable] && p.next.Vaults[owner] == nil && !isShared(p.have.received, ref, vault) {
+				appendf(&p.Missing, "share of %s: ask a SecurityEngineer of %s for "+
+					"`hizo vault share add %[1]s --with %[3]s`", resource, owner, vault)
+			}
+		}
+	}
+}
+
+// findMisspelled notes names that the cluster accepts although they do not exist, because they may be
+// created later: the secrets and fields of pipelines, and the workloads in policies.
 func (p *Plan) findMisspelled(ctx context.Context) {
 	fields := map[name.Resource][]string{}
-	for _, n := range p.written("pipeline") {
+	for _, n := range p.written["pipelines"] {
 		for _, variable := range keys(p.next.Pipelines[n].Env) {
 			for _, text := range name.References(p.next.Pipelines[n].Env[variable]) {
 				ref, err := name.ParseReference(text)
-				if err != nil || ref.Version != 0 || p.have.Secrets[ref.Resource.String()] == nil {
+				if err != nil || ref.Version != 0 || p.next.Vaults[ref.Vault] == nil {
 					continue
-				}
-				if fields[ref.Resource] == nil {
+				} else if p.have.Secrets[ref.Resource.String()] == nil {
+					p.note("pipeline %s cannot run until you store the secret %s for %s", n, ref.Resource, variable)
+					continue
+				} else if fields[ref.Resource] == nil {
 					got, _ := p.cl.Secrets().Fields(ctx,
 						&hizov1.FieldsRequest{Refs: []*hizov1.FieldsRequest_Ref{{Vault: ref.Vault, Path: ref.Path}}})
 					for _, f := range got.GetFields() {
@@ -346,39 +259,15 @@ func (p *Plan) findMisspelled(ctx context.Context) {
 			}
 		}
 	}
-	for _, n := range p.written("policy") {
+	for _, n := range p.written["policies"] {
 		list, _ := policy.Statements(policy.Source{Name: n, Text: p.next.Policies[n].Text})
 		for _, s := range list {
 			for _, named := range s.Names {
-				if w, ok := strings.CutPrefix(named, "workload/"); ok && p.next.Vaults[vaultOf(w)] != nil &&
-					p.next.Workloads[w] == nil {
+				w, ok := strings.CutPrefix(named, "workload/")
+				if ok && p.next.Vaults[name.VaultOf(w)] != nil && p.next.Workloads[w] == nil {
 					p.note("policy %s names the unknown workload %s: %s", n, w, suggest(w, keys(p.next.Workloads), "add it"))
 				}
 			}
 		}
 	}
-}
-
-// Apply runs the steps in order, calls done after each, and stops at the first error. It changes nothing if
-// the cluster has changed since the plan was made. If Missing is not empty, it only creates the vaults, so
-// that their secrets can be stored, and returns an error. The audit records have the reason "config HASH".
-func (p *Plan) Apply(ctx context.Context, done func(Step)) error {
-	now, err := p.read(ctx)
-	if err != nil {
-		return err
-	}
-	if !reflect.DeepEqual(now.Config, p.have.Config) {
-		return errors.New("the cluster has changed since this plan was made: nothing was changed, run the command again")
-	}
-	ctx = metadata.AppendToOutgoingContext(ctx, hizov1.MetaReason, "config "+p.Hash)
-	for i, step := range p.Steps {
-		if err := step.Run(ctx); err != nil {
-			return fmt.Errorf("step %d of %d, %s: %w", i+1, len(p.Steps), step.Text, err)
-		}
-		done(step)
-	}
-	if len(p.Missing) > 0 {
-		return fmt.Errorf("the other changes need what is listed as missing, such as the %s", p.Missing[0])
-	}
-	return nil
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/hizo/hizo/api"
 	"github.com/hizo/hizo/api/apitest"
 	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/api/name"
 	"github.com/hizo/hizo/cluster/clustertest"
 	"github.com/hizo/hizo/cluster/lease"
 	"github.com/hizo/hizo/cluster/rotate"
@@ -94,10 +95,7 @@ func randomConfig(seeds map[string]uint64) string {
 		return map[string]string{"host": "127.0.0.1", "port": pick("1", "2", "3"), "database": "d"}
 	}
 	long := `context.claims.hasTag("` + strings.Repeat("z", 99) + `")` // ListBindings truncates it
-	c := &Config{}
-	for _, k := range kinds {
-		k.in(c).Set(emptyMap(k.in(c)))
-	}
+	c := newConfig()
 	begin("issuers", "")
 	for _, n := range []string{"i0", "i1"} {
 		c.Issuers[n] = &Issuer{URL: "https://" + n + pick(".example", ".example", ".test"), MaxAge: "25h"}
@@ -142,7 +140,7 @@ func randomConfig(seeds map[string]uint64) string {
 		}
 		begin("pipelines", v)
 		for _, n := range []string{"/p0", "/p1"} {
-			p := &Pipeline{Allow: some("ann", "group/g"), Env: map[string]string{}, Offline: Duration(pick("", "1h"))}
+			p := &Pipeline{Allow: some("user/ann", "group/g"), Env: map[string]string{}, Offline: Duration(pick("", "1h"))}
 			for _, variable := range some("A", "B", "C") {
 				p.Env[variable] = pick(refs...)
 			}
@@ -195,12 +193,12 @@ func who(t *testing.T, c *apitest.Cluster) map[string][]*hizov1.AccessPath {
 // secrets. Lease roles, upstreams and logins count with all their settings, so that a chain that is half
 // old and half new is different from both.
 func access(t *testing.T, c *apitest.Cluster) map[string]bool {
-	s := must(Read(t.Context(), c.Engineer.Client, nil))
+	s := must(read(t.Context(), c.Engineer.Client, func(string) bool { return true }))
 	all := map[string]bool{}
 	add := func(principal, what string) {
 		all[principal+"|"+what] = true
 		for n, b := range s.Bindings {
-			if issuer := s.Issuers[b.Issuer]; issuer != nil && principal == "workload/"+vaultOf(n)+"/"+b.Workload {
+			if issuer := s.Issuers[b.Issuer]; issuer != nil && principal == "workload/"+name.VaultOf(n)+"/"+b.Workload {
 				all[fmt.Sprint("login ", issuer.URL, b.Match, b.Condition, " as ", principal, "|", what)] = true
 			}
 		}
@@ -219,11 +217,11 @@ func access(t *testing.T, c *apitest.Cluster) map[string]bool {
 	for n, p := range s.Pipelines {
 		runners := slices.Clone(p.Allow)
 		for _, w := range p.Identities {
-			if !s.Workloads[vaultOf(n)+"/"+w].Disabled {
-				runners = append(runners, "workload/"+vaultOf(n)+"/"+w)
+			if !s.Workloads[name.VaultOf(n)+"/"+w].Disabled {
+				runners = append(runners, "workload/"+name.VaultOf(n)+"/"+w)
 			}
 		}
-		role, upstream := s.LeaseRoles[vaultOf(n)+"/r"], s.Upstreams[vaultOf(n)+"/u"]
+		role, upstream := s.LeaseRoles[name.VaultOf(n)+"/r"], s.Upstreams[name.VaultOf(n)+"/u"]
 		for _, runner := range runners {
 			for _, ref := range p.Env {
 				switch connect := strings.HasPrefix(ref, "hizo-connect:") && upstream != nil; {
@@ -279,9 +277,9 @@ func TestRandomConfigurations(t *testing.T) {
 			seeds := map[string]uint64{}
 			for round := range *rounds + 1 {
 				percent := []int{25, 50, 100}[r.IntN(3)]
-				for _, k := range kinds {
+				for _, kind := range kinds {
 					if round == 0 || r.IntN(100) < percent {
-						seeds[k.key] = r.Uint64()
+						seeds[kind] = r.Uint64()
 					}
 				}
 				if text := randomConfig(seeds); round == 0 {
@@ -295,7 +293,7 @@ func TestRandomConfigurations(t *testing.T) {
 			if p := must(NewPlan(t.Context(), c.Engineer.Client, files, true)); len(p.Changes) > 0 {
 				t.Errorf("the plan of an export has changes: %v", p.Changes)
 			}
-			apply(t, fresh, files)
+			apply(t, fresh, load(t, string(must(exported.YAML()))))
 			if got, want := fmt.Sprint(who(t, fresh)), fmt.Sprint(who(t, c)); got != want {
 				t.Errorf("policy who in the new cluster:\n%s\nin the old one:\n%s", got, want)
 			}

@@ -27,6 +27,7 @@ import (
 	"time"
 
 	"github.com/hizo/hizo/cmd/hizo/internal/child"
+	"github.com/hizo/hizo/cmd/hizo/internal/mask"
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
 	"github.com/hizo/hizo/cmd/internal/daemon"
 )
@@ -187,7 +188,7 @@ func (s *supervision) startAgain() error {
 // case that it would lose a variable only because the variable's source has failed.
 func (s *supervision) check(set *values.Set) error {
 	for _, name := range set.Unavailable {
-		if _, ok := s.applied.Get(name); ok {
+		if s.applied.Has(name) {
 			return fmt.Errorf("no value for %s", name)
 		}
 	}
@@ -307,7 +308,9 @@ func (s *supervision) applyPending(ctx context.Context) {
 		s.Note("hizo: changed: %s", names)
 	}
 	if len(stale) > 0 {
-		s.Note("hizo: changed: %s: variables of a running command stay as they are (use --on-change restart, or --secret-file)", strings.Join(stale, ", "))
+		s.Note("hizo: changed: %s: variables of a running command stay as they are, so it still counts as using "+
+			"the old values (use --on-change restart or --secret-file; if it reads only a --template, --no-pipeline)",
+			strings.Join(stale, ", "))
 	}
 	s.applied = digests
 	s.recordUse(s.merged(digests, s.Job.Live))
@@ -340,7 +343,7 @@ func (s *supervision) merged(set *values.Set, live func(string) bool) *values.Se
 	}
 	// a removed variable still counts as in use if the running command has its old value
 	for _, old := range s.inUse.Values {
-		if _, ok := set.Get(old.Name); !ok && !live(old.Name) {
+		if !set.Has(old.Name) && !live(old.Name) {
 			out.Values = append(out.Values, old)
 		}
 	}
@@ -363,12 +366,20 @@ func (s *supervision) reload(ctx context.Context, set *values.Set) {
 	hook.Env = append(cmd.Env, "HIZO_CHILD_PID="+strconv.Itoa(s.child.Pid()))
 	cancelAsGroup(hook)
 	hook.WaitDelay = time.Second
-	out, closeOutput := masked(cmd, s.Output)
-	hook.Stdout, hook.Stderr = out, out
+	var masker *mask.Masker
+	if s.Output != nil {
+		hook.Stdout, hook.Stderr = s.Output, s.Output
+		if cmd.Masks != nil {
+			masker = cmd.Masks.Masker(s.Output)
+			hook.Stdout, hook.Stderr = masker, masker
+		}
+	}
 	go func(ended chan<- error) {
 		defer cancel()
 		err := child.Run(hook)
-		closeOutput()
+		if masker != nil {
+			_ = masker.Close()
+		}
 		ended <- err
 	}(s.reloaded)
 }

@@ -305,7 +305,7 @@ func TestSignal(t *testing.T) {
 	x.news <- set(5, "one", "tre") // PW returns to the value that the command started with
 	x.line("hup one tre")
 	x.uses("db@1 file@1", "db@2 file@2", "db@2 file@3", "db@2 file@4", "db@5 file@5")
-	if n := x.noted("stay as they are"); n != 2 {
+	if n := x.noted("stay as they are"); n != 2 || x.noted("--no-pipeline") != n {
 		t.Errorf("%d notes: %q", n, x.notes)
 	}
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/hizo/hizo/api/inject"
 	"github.com/hizo/hizo/api/name"
 	"github.com/hizo/hizo/crypto/secret"
+	"github.com/hizo/hizo/transport/limit"
 )
 
 // Cluster is a Source that gets its values from a cluster.
@@ -51,7 +52,8 @@ type Cluster struct {
 	// credentials holds copies of the leased values, for use while a lease cannot be replaced.
 	credentials map[name.LeaseReference]secret.Bytes
 
-	// Only the goroutine that calls the Uses method may access these fields.
+	// mu guards the fields below, because Close can be called while an Acknowledger calls Uses.
+	mu       limit.Mutex
 	consumer *client.Consumer
 	leave    context.CancelFunc
 	left     chan struct{}

@@ -58,6 +58,13 @@ func WithoutCredentials(env []string, keepIdentity bool, more ...string) []strin
 	})
 }
 
+// Expandable returns the part of env that ${NAME} in a file may copy. Besides what WithoutCredentials
+// removes, it lacks the secrets of the clouds' identity endpoints, which a command inherits for its SDKs.
+func Expandable(env []string, more ...string) []string {
+	clouds := []string{"IDENTITY_HEADER", "MSI_SECRET", "AWS_CONTAINER_AUTHORIZATION_TOKEN"}
+	return WithoutCredentials(env, false, append(clouds, more...)...)
+}
+
 // listed reports whether names contains name. The comparison is case-insensitive on Windows.
 func listed(names []string, name string) bool {
 	return slices.ContainsFunc(names, func(n string) bool {
@@ -68,13 +75,12 @@ func listed(names []string, name string) bool {
 // tokenText matches a Hizo token, secret ID or enrollment code (auth.TokenKind).
 var tokenText = regexp.MustCompile(`hizo[sel]?_[0-9A-Za-z]{49}`)
 
-// isForCluster reports whether the string is a JWT issued for a Hizo cluster. Such JWTs must be
+// isForCluster reports whether the string holds a JWT issued for a Hizo cluster. Such JWTs must be
 // detected by content, because a GitLab job can store them in any variable.
 func isForCluster(value string) bool {
 	parts := strings.Split(value, ".")
-	if len(parts) != 3 {
-		return false
-	}
-	claims, err := base64.RawURLEncoding.DecodeString(parts[1])
-	return err == nil && strings.Contains(string(claims), `"`+hizov1.AudiencePrefix)
+	return len(parts) >= 3 && slices.ContainsFunc(parts[1:len(parts)-1], func(part string) bool {
+		claims, err := base64.RawURLEncoding.DecodeString(part)
+		return err == nil && strings.Contains(string(claims), `"`+hizov1.AudiencePrefix)
+	})
 }

@@ -22,6 +22,7 @@ func TestCredentialsAreNotInherited(t *testing.T) {
 		"HIZO_KUBERNETES_TOKEN_FILE=f",
 		"SPIFFE_ENDPOINT_SOCKET=unix:///s", "MY_ID_TOKEN=" + jwt(`{"aud":["hizo:00ff"]}`), "NAMED=by --gitlab",
 		"COPY=by --gitlab", "BEARER=of-the-job\n",
+		"URL=https://ci:" + jwt(`{"aud":"hizo:00ff"}`) + "@git.example.org/",
 	}
 	ofHizo := []string{
 		"HIZO_TOKEN=t", "HIZO_TOKEN_FILE=f", "HIZO_SECRET_ID=s", "HIZO_SECRET_ID_FILE=f",
@@ -49,10 +50,11 @@ func TestAllCredentialVariablesAreListed(t *testing.T) {
 	harmless := []string{"HIZO_ADDRS", "HIZO_CACERT", "HIZO_TRUST", "XDG_RUNTIME_DIR", "VISUAL", "EDITOR"}
 	harmless = append(harmless, "COLUMNS", "TERM", "NO_COLOR", "HIZO_CONTEXT", "HIZO_PIPELINE")
 	// `hizo run` sets these variables for its command. HIZO_AGENT is runsocket.Variable.
-	harmless = append(harmless, "Variable", "NoSavedLoginVariable", "cli.NoSavedLoginVariable", "overridesVariable",
+	harmless = append(harmless, "Variable", "NoSavedLoginVariable", "cli.NoSavedLoginVariable", "OverridesVariable",
 		"HIZO_MASK", "HIZO_MASK_VARIABLES")
 	// The import commands use these variables to read from Vault. They are not Hizo credentials.
 	harmless = append(harmless, `BAO_"+key`, `VAULT_"+key`)
+	harmless = append(harmless, "envTag") // the variable of a flag, which is checked by its tag
 	read := regexp.MustCompile(`(?:os\.Getenv|os\.LookupEnv)\(([^)]*)\)|env:"([^"]*)"`)
 	var files []string
 	for _, pattern := range []string{"../../*.go", "../*/*.go", "../command/*/*.go"} {

@@ -47,9 +47,6 @@ func Wanted(text string) bool {
 	return name.HasReference(text) || strings.Contains(text, encryptedvar.Prefix)
 }
 
-// IsEncrypted reports whether a text is an encrypted variable.
-func IsEncrypted(text string) bool { return encryptedvar.Is(text) }
-
 // ErrPlain means that a variable's text is a literal value, not a reference or an encrypted
 // variable. The message does not quote the text, which may be a secret.
 var ErrPlain = errors.New("neither a reference (hizo://VAULT/PATH#FIELD, hizo-lease://VAULT/ROLE#username) nor an encrypted variable (hizo:v1:…)")
@@ -106,7 +103,7 @@ func WarnOfReferences(argv, inherited []string, set *Set, advice string, note fu
 	unresolved := func(s string) bool { return name.HasReference(s) || Wanted(s) && !strings.Contains(s, "${hizo") }
 	for _, entry := range inherited {
 		key, text, _ := strings.Cut(entry, "=")
-		if _, replaced := set.Get(key); !replaced && unresolved(text) {
+		if !set.Has(key) && unresolved(text) {
 			note("warning: the variable %s has a reference, which the command gets as text: to get the value, %s", key,
 				advice)
 		}

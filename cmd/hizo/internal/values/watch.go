@@ -179,6 +179,11 @@ func (c *Cluster) affectsValues(t watchEvent) bool {
 
 // Uses implements Source. The first call registers this process as a consumer until Close.
 func (c *Cluster) Uses(ctx context.Context, versions map[string]uint32) error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if err := ctx.Err(); err != nil {
+		return err
+	}
 	if c.consumer == nil {
 		if len(versions) == 0 {
 			return nil
@@ -202,7 +207,11 @@ func (c *Cluster) Uses(ctx context.Context, versions map[string]uint32) error {
 }
 
 // Outdated implements Source.
-func (c *Cluster) Outdated() bool { return c.consumer != nil && c.consumer.Outdated() }
+func (c *Cluster) Outdated() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.consumer != nil && c.consumer.Outdated()
+}
 
 // Hold tells the cluster that this process uses the fetched values, so that rotations wait for the
 // process. It normally returns `set` unchanged. If a secret has changed since Fetch, it fetches and
@@ -219,13 +228,15 @@ func (c *Cluster) Hold(ctx context.Context, set *Set) (*Set, error) {
 	return set, c.Uses(ctx, set.Versions())
 }
 
-// Close implements Source.
+// Close implements Source. Cancel the context of the Uses calls first.
 func (c *Cluster) Close(ctx context.Context) error {
 	c.end()
 	var errs []error
 	if c.leases != nil {
 		errs = append(errs, c.leases.Close(ctx))
 	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
 	if c.leave != nil {
 		c.leave()
 		select {

@@ -1,8 +1,6 @@
 package config
 
 import (
-	"errors"
-	"fmt"
 	"time"
 
 	"github.com/hizo/hizo/cluster/backup/s3"
@@ -56,31 +54,28 @@ func (c Backup) Schedule() schedule.Spec {
 	return schedule.Spec{Every: c.Every, Cron: c.Cron, Zone: c.TimeZone}
 }
 
-// check validates the backup settings and returns all errors. It does not contact the backup
-// destination.
-func (c Backup) check() error {
-	var errs []error
+// check does not contact the backup destination.
+func (c Backup) check(p *problems) {
 	if c.Directory != "" && c.S3 != nil {
-		errs = append(errs, errors.New("backup: set directory or s3, not both"))
+		p.addf("backup: set directory or s3, not both")
 	}
 	scheduled := c.Schedule() != schedule.Spec{}
 	if c.Directory == "" && c.S3 == nil && (scheduled || c.Keep != 0 || c.KeepFor != 0) {
-		errs = append(errs, errors.New("backup: the destination is missing; set directory or s3"))
+		p.addf("backup: the destination is missing; set directory or s3")
 	}
 	if c.S3 != nil {
 		if _, err := s3.Open(c.S3.ClientConfig()); err != nil && c.S3.CAFile == "" {
-			errs = append(errs, fmt.Errorf("backup.%w", err))
+			p.addf("backup.%w", err)
 		}
 	}
 	if scheduled {
 		if _, err := schedule.Parse(c.Schedule()); err != nil {
-			errs = append(errs, fmt.Errorf("backup: %w", err))
+			p.addf("backup: %w", err)
 		}
 	}
 	if c.Keep < 0 || c.KeepFor < 0 {
-		errs = append(errs, errors.New("backup: keep and keep_for must not be negative"))
+		p.addf("backup: keep and keep_for must not be negative")
 	}
-	return errors.Join(errs...)
 }
 
 // ClientConfig returns the configuration for package s3.

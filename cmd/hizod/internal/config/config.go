@@ -9,10 +9,9 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
-	"net"
+	"net/netip"
 	"os"
 	"path/filepath"
-	"strings"
 	"time"
 
 	"github.com/goccy/go-yaml"
@@ -128,7 +127,7 @@ type Gossip struct {
 	// Listen address, normally on the peer port plus one. Default: gossip is disabled.
 	Listen string `yaml:"listen"`
 	// Networks from which gossip is accepted. Required, unless `listen` is a loopback address.
-	CIDRs []string `yaml:"allowed_cidrs"`
+	CIDRs Networks `yaml:"allowed_cidrs"`
 	// Additional gossip addresses. Known members are always contacted on their peer port plus one.
 	Seeds []string `yaml:"seeds"`
 }
@@ -217,7 +216,7 @@ type Rotation struct {
 	Commands map[string]Command `yaml:"commands"`
 	// Networks that webhooks can connect to although they are blocked by default. By default, Hizo
 	// blocks loopback, link-local and cloud metadata addresses, and the cluster's nodes.
-	WebhookAllow []string `yaml:"webhook_allow"`
+	WebhookAllow Networks `yaml:"webhook_allow"`
 }
 
 // Command is a program that rotations may run.
@@ -326,6 +325,9 @@ func (c *Config) setDefaults() {
 	if c.Backup.S3 != nil {
 		resolveCredential(&c.Backup.S3.CredentialsFile)
 	}
+	if addr, _ := netip.ParseAddrPort(c.Gossip.Listen); addr.Addr().IsLoopback() && len(c.Gossip.CIDRs) == 0 {
+		c.Gossip.CIDRs = Networks{"127.0.0.0/8", "::1/128"}
+	}
 	def(&c.Raft.Profile, "lan")
 	def(&c.Log.Level, "info")
 	def(&c.Log.Format, "text")
@@ -342,134 +344,6 @@ func (c *Config) setDefaults() {
 	if c.Seal.Type == "software" && c.DataDir != "" {
 		def(&c.Seal.Software.File, filepath.Join(c.DataDir, "software-seal.key"))
 	}
-}
-
-// check validates the configuration and returns all errors at once.
-func (c *Config) check() error {
-	var errs []error
-	bad := func(format string, args ...any) { errs = append(errs, fmt.Errorf(format, args...)) }
-	if c.Node == "" {
-		bad("node: missing; give this node a name that never changes, for example n1")
-	}
-	if c.DataDir == "" {
-		bad("data_dir: missing")
-	}
-	for _, l := range []struct{ key, addr string }{
-		{"peers.listen", c.Peers.Listen}, {"peers.advertise", c.Peers.Advertise},
-		{"clients.listen", c.Clients.Listen}, {"clients.advertise", c.Clients.Advertise},
-	} {
-		if l.addr == "" {
-			bad("%s: missing; write HOST:PORT", l.key)
-		} else if host, _, err := net.SplitHostPort(l.addr); err != nil {
-			bad("%s: %q is not HOST:PORT", l.key, l.addr)
-		} else if ip := net.ParseIP(host); strings.HasSuffix(l.key, ".advertise") &&
-			(host == "" || ip != nil && ip.IsUnspecified()) {
-			bad("%s: %q can't be reached from other machines; set the address that they use", l.key, l.addr)
-		}
-	}
-	for _, name := range c.Clients.Names {
-		if !cluster.IsClientName(name) {
-			bad("clients.names: %q is neither a DNS name nor an IP address; write it without a port", name)
-		}
-	}
-	if c.VaultAPI != nil {
-		c.VaultAPI.check(bad)
-	}
-	if c.Web != nil {
-		c.Web.check(c.Development, bad)
-	}
-	for _, seed := range c.Peers.Seeds {
-		if host, _, err := net.SplitHostPort(seed); err != nil || host == "" {
-			bad("peers.seeds: %q is not HOST:PORT", seed)
-		}
-	}
-	if c.Gossip.Listen != "" {
-		if _, _, err := net.SplitHostPort(c.Gossip.Listen); err != nil {
-			bad("gossip.listen: %q is not HOST:PORT", c.Gossip.Listen)
-		}
-	}
-	if *c.Disk.ReserveMiB < 0 || *c.Disk.ReserveMiB > 1<<20 {
-		bad("disk.reserve_mib: %d is not a size from 1 to 1048576, or 0 for none", *c.Disk.ReserveMiB)
-	}
-	if c.Observe.Listen != "" {
-		if _, _, err := net.SplitHostPort(c.Observe.Listen); err != nil {
-			bad("observe.listen: %q is not HOST:PORT", c.Observe.Listen)
-		}
-	}
-	if t := c.Observe.Traces; t != nil {
-		if _, _, err := net.SplitHostPort(t.Endpoint); err != nil {
-			bad("observe.traces.endpoint: %q is not HOST:PORT", t.Endpoint)
-		}
-		if t.Plaintext && t.CAFile != "" {
-			bad("observe.traces: plaintext and ca_file contradict each other")
-		}
-		if t.Sample != nil && !(*t.Sample >= 0 && *t.Sample <= 1) {
-			bad("observe.traces.sample: %v is not between 0 and 1", *t.Sample)
-		}
-	}
-	for _, cidr := range c.Gossip.CIDRs {
-		if _, _, err := net.ParseCIDR(cidr); err != nil {
-			bad("gossip.allowed_cidrs: %q is not a network such as 10.1.0.0/16", cidr)
-		}
-	}
-	switch c.Seal.Type {
-	case "pkcs11":
-		p := c.Seal.PKCS11
-		if p.Module == "" {
-			bad("seal.pkcs11.module: missing; the path of the vendor's PKCS#11 library")
-		}
-		if (p.TokenLabel == "") == (p.TokenSerial == "") {
-			bad("seal.pkcs11: set exactly one of token_label and token_serial")
-		}
-		if p.PINFile == "" {
-			bad("seal.pkcs11.pin_file: missing; a file of mode 0600 that is not on the data disk")
-		} else if IsWithin(c.DataDir, p.PINFile) && !c.Development {
-			bad("seal.pkcs11.pin_file: is in data_dir, so a stolen disk would include the PIN: keep it elsewhere")
-		}
-	case "tpm":
-		c.Seal.TPM.check(bad)
-	case "aws-kms", "gcp-kms":
-		errs = append(errs, c.Seal.KMS().Check())
-	case "software":
-	case "":
-		bad("seal.type: missing; tpm, pkcs11, aws-kms, gcp-kms, or software for trying things out")
-	default:
-		bad("seal.type: %q is unknown; tpm, pkcs11, aws-kms, gcp-kms or software", c.Seal.Type)
-	}
-	if s := c.Seal; !s.IsKMS() && (s.SigningKey+s.MACKey+s.Endpoint != "" || len(s.PeerKeys) > 0) {
-		bad("seal: signing_key, mac_key, peer_keys and endpoint need the type aws-kms or gcp-kms")
-	}
-	if c.Join != nil && c.Join.TokenFile == "" {
-		bad("join.token_file: missing")
-	}
-	if c.Raft.Profile != "lan" && c.Raft.Profile != "wan" {
-		bad("raft.profile: %q is unknown; lan or wan", c.Raft.Profile)
-	}
-	if c.Raft.CatchUpMiB < 0 || c.Raft.CatchUpMiB > 1<<20 {
-		bad("raft.catch_up_mib: %d is not a size from 1 to 1048576, or 0 for the default", c.Raft.CatchUpMiB)
-	}
-	if c.Raft.SnapshotMiB < 0 || c.Raft.SnapshotMiB > 4096 {
-		bad("raft.snapshot_mib: %d is not a size from 1 to 4096, or 0 for the default", c.Raft.SnapshotMiB)
-	}
-	if _, err := c.Log.level(); err != nil {
-		bad("log.level: %w", err)
-	}
-	if c.Log.Format != "text" && c.Log.Format != "json" {
-		bad("log.format: %q is unknown; text or json", c.Log.Format)
-	}
-	if err := c.Audit.check(c.DataDir); err != nil {
-		errs = append(errs, err)
-	}
-	if err := c.Backup.check(); err != nil {
-		errs = append(errs, err)
-	}
-	return errors.Join(errs...)
-}
-
-// IsWithin reports whether path lies below dir.
-func IsWithin(dir, path string) bool {
-	rel, err := filepath.Rel(dir, path)
-	return err == nil && rel != ".." && !strings.HasPrefix(rel, ".."+string(filepath.Separator))
 }
 
 func (l Log) level() (slog.Level, error) {

@@ -76,6 +76,18 @@ func TestParseConfig(t *testing.T) {
 	}
 }
 
+func TestIsWithinResolvesRelativePaths(t *testing.T) {
+	dir := t.TempDir()
+	t.Chdir(dir)
+	for path, want := range map[string]bool{
+		"pin": true, dir + "/pin": true, dir + "-pin": false, "../pin": false, "$CREDENTIALS_DIRECTORY/pin": false,
+	} {
+		if IsWithin(".", path) != want || IsWithin(dir, path) != want {
+			t.Errorf("%s: want %v", path, want)
+		}
+	}
+}
+
 func FuzzParseConfig(f *testing.F) {
 	f.Add([]byte(goodConfig))
 	f.Fuzz(func(t *testing.T, data []byte) {

@@ -36,18 +36,18 @@ type Boot struct {
 	ApprovalsFile string `yaml:"approvals_file"`
 }
 
-func (c TPM) check(bad func(format string, args ...any)) {
+func (c TPM) check(p *problems) {
 	if c.Boot == nil {
 		return
 	}
 	if len(c.Boot.PCRs) == 0 || slices.Max(c.Boot.PCRs) > tpm.MaxPCR {
-		bad("seal.tpm.boot.pcrs: name at least one PCR from 0 to %d, for example [4, 7, 8, 9]", tpm.MaxPCR)
+		p.addf("seal.tpm.boot.pcrs: name at least one PCR from 0 to %d, for example [4, 7, 8, 9]", tpm.MaxPCR)
 	}
 	if c.Boot.ApproverFile == "" {
-		bad("seal.tpm.boot.approver_file: missing; the public key that approves boot states (docs/operate/tpm.md)")
+		p.addf("seal.tpm.boot.approver_file: missing; the public key that approves boot states (docs/operate/tpm.md)")
 	}
 	if c.Boot.ApprovalsFile == "" {
-		bad("seal.tpm.boot.approvals_file: missing; the file for the output of `hizod tpm approve`")
+		p.addf("seal.tpm.boot.approvals_file: missing; the file for the output of `hizod tpm approve`")
 	}
 }
 

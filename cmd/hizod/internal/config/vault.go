@@ -1,7 +1,6 @@
 package config
 
 import (
-	"net"
 	"slices"
 
 	"github.com/hizo/hizo/api/name"
@@ -17,14 +16,12 @@ type VaultAPI struct {
 	JWTMounts []string `yaml:"jwt_mounts"`
 }
 
-func (v *VaultAPI) check(bad func(format string, args ...any)) {
-	if _, _, err := net.SplitHostPort(v.Listen); v.Listen != "" && err != nil {
-		bad("vault_api.listen: %q is not HOST:PORT", v.Listen)
-	}
+func (v *VaultAPI) check(p *problems) {
+	p.optionalAddress("vault_api.listen", v.Listen)
 	for _, mount := range v.JWTMounts {
 		if _, err := name.Issuer(mount); err != nil ||
 			slices.Contains([]string{"approle", "cert", "userpass", "token"}, mount) {
-			bad("vault_api.jwt_mounts: %q is not a free name in lower case; for auth/gitlab/login write gitlab", mount)
+			p.addf("vault_api.jwt_mounts: %q is not a free name in lower case; for auth/gitlab/login write gitlab", mount)
 		}
 	}
 }

@@ -36,16 +36,13 @@ func (w *Web) Origin() string {
 	return "https://" + strings.TrimSuffix(w.Name, ":443")
 }
 
-func (w *Web) check(development bool, bad func(string, ...any)) {
-	host, _, err := net.SplitHostPort(w.Listen)
-	if err != nil {
-		bad("web.listen: %q is not HOST:PORT", w.Listen)
-	}
+func (w *Web) check(development bool, p *problems) {
+	host, _ := p.address("web.listen", w.Listen)
 	if net.ParseIP(w.Host()) != nil || !cluster.IsClientName(w.Host()) || !webName.MatchString(w.Name) {
-		bad("web.name: %q is not a DNS name in lower case, which passkeys need; write for example hizo.example.com or hizo.example.com:8443", w.Name)
+		p.addf("web.name: %q is not a DNS name in lower case, which passkeys need; write for example hizo.example.com or hizo.example.com:8443", w.Name)
 	}
 	if local := development && w.Host() == "localhost" && net.ParseIP(host).IsLoopback(); w.Certificate == "" &&
 		!local {
-		bad("web.certificate: missing; name the file for the certificate, then `hizod web-request` prints the request for your CA")
+		p.addf("web.certificate: missing; name the file for the certificate, then `hizod web-request` prints the request for your CA")
 	}
 }

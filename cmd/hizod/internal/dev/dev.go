@@ -123,7 +123,7 @@ func (d *Cmd) run(ctx context.Context, out *reporter) error {
 	cluster := &localCluster{dir: dir, out: out}
 	for i, m := range dir.plan.Nodes {
 		node := &process{member: m, dir: dir.node(i), exe: exe, out: out}
-		if node.config, err = writeConfig(dir, i, out); err != nil {
+		if node.config, err = writeConfig(dir, i); err != nil {
 			return err
 		}
 		cluster.nodes = append(cluster.nodes, node)

@@ -2,6 +2,7 @@ package dev
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -213,11 +214,7 @@ func (d *clusterDir) create(cmd *Cmd, out *reporter) error {
 	if err != nil {
 		return err
 	}
-	count := cmd.Nodes
-	if count == 0 {
-		count = 3
-	}
-	if d.plan, err = newPlan(count, kind); err != nil {
+	if d.plan, err = newPlan(cmp.Or(cmd.Nodes, 3), kind); err != nil {
 		return err
 	}
 	for i := range d.plan.Nodes {

@@ -49,7 +49,7 @@ func (c *localCluster) writeEnv() ([]string, error) {
 		return nil, err
 	}
 	var text strings.Builder
-	env := withoutHizo(os.Environ())
+	env := withoutHizo()
 	for _, v := range vars {
 		fmt.Fprintf(&text, "export %s=%s\n", v[0], shellQuote(v[1]))
 		env = append(env, v[0]+"="+v[1])

@@ -1,14 +1,13 @@
 package dev
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -40,7 +39,7 @@ func (n *process) start() error {
 	}
 	defer log.Close()
 	cmd := exec.Command(n.exe, "server", "--config", n.config.path)
-	cmd.Env = append(withoutHizo(os.Environ()), n.config.env...)
+	cmd.Env = append(withoutHizo(), n.config.env...)
 	cmd.Stdout, cmd.Stderr = log, log
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
 	if err := cmd.Start(); err != nil {
@@ -97,18 +96,13 @@ func stopNodes(nodes []*process, timeout time.Duration) error {
 			_ = n.cmd.Process.Signal(syscall.SIGTERM) // the process may have exited already
 		}
 	}
-	limit := time.NewTimer(timeout)
-	defer limit.Stop()
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
+	defer cancel()
 	var errs []error
-	expired := false
 	for _, n := range started {
-		if !expired {
-			select {
-			case <-n.done:
-				continue
-			case <-limit.C:
-				expired = true
-			}
+		select {
+		case <-n.done:
+		case <-ctx.Done():
 		}
 		if n.running() {
 			errs = append(errs, fmt.Errorf("node %s did not stop within %v and was killed", n.Name, timeout))
@@ -136,38 +130,20 @@ func (n *process) waitFor(ctx context.Context, what string, check func() (bool, 
 	}
 }
 
-// withoutHizo returns env without the HIZO_ variables and SOFTHSM2_CONF, which could point to
+// withoutHizo returns the environment without the HIZO_ variables and SOFTHSM2_CONF, which could point to
 // another cluster or HSM token.
-func withoutHizo(env []string) []string {
-	kept := make([]string, 0, len(env))
-	for _, v := range env {
-		if !strings.HasPrefix(v, "HIZO_") && !strings.HasPrefix(v, "SOFTHSM2_CONF=") {
-			kept = append(kept, v)
-		}
-	}
-	return kept
+func withoutHizo() []string {
+	return slices.DeleteFunc(os.Environ(), func(v string) bool {
+		return strings.HasPrefix(v, "HIZO_") || strings.HasPrefix(v, "SOFTHSM2_CONF=")
+	})
 }
 
 // tail returns the last lines of a file.
 func tail(path string, lines int) string {
-	f, err := os.Open(path)
+	data, err := os.ReadFile(path)
 	if err != nil {
 		return err.Error()
 	}
-	defer f.Close()
-	const window = 8 << 10
-	if end, err := f.Seek(0, io.SeekEnd); err == nil && end > window {
-		_, err = f.Seek(-window, io.SeekEnd)
-		if err != nil {
-			return err.Error()
-		}
-	} else if _, err := f.Seek(0, io.SeekStart); err != nil {
-		return err.Error()
-	}
-	data, err := io.ReadAll(io.LimitReader(f, window))
-	if err != nil {
-		return err.Error()
-	}
-	all := bytes.Split(bytes.TrimRight(data, "\n"), []byte("\n"))
-	return string(bytes.Join(all[max(0, len(all)-lines):], []byte("\n")))
+	all := strings.Split(strings.TrimRight(string(data[max(0, len(data)-8<<10):]), "\n"), "\n")
+	return strings.Join(all[max(0, len(all)-lines):], "\n")
 }

@@ -37,7 +37,7 @@ func chooseHSM(want string, out *reporter) (string, error) {
 
 // writeConfig writes the configuration file of node i. If the node needs a SoftHSM2 token or a
 // software TPM, writeConfig also creates the token or starts the TPM.
-func writeConfig(dir *clusterDir, i int, out *reporter) (nodeConfig, error) {
+func writeConfig(dir *clusterDir, i int) (nodeConfig, error) {
 	m := dir.plan.Nodes[i]
 	home := dir.node(i)
 	cfg := config.Config{

@@ -25,7 +25,7 @@ func TestDevConfigIsAccepted(t *testing.T) {
 			defer d.Close()
 			serials := map[string]bool{}
 			for i, m := range d.plan.Nodes {
-				made, err := writeConfig(d, i, out)
+				made, err := writeConfig(d, i)
 				if err != nil {
 					t.Fatal(err)
 				}
@@ -40,7 +40,7 @@ func TestDevConfigIsAccepted(t *testing.T) {
 				if (cfg.Join != nil) != (i > 0) {
 					t.Errorf("node %d: join is %v", i, cfg.Join)
 				}
-				again, err := writeConfig(d, i, out)
+				again, err := writeConfig(d, i)
 				if err != nil || !slices.Equal(again.env, made.env) {
 					t.Errorf("made twice: %v, %v, want %v", again, err, made)
 				}

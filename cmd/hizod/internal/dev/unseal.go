@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"os"
 	"strconv"
-	"strings"
 	"time"
 
 	"filippo.io/age"
@@ -57,13 +56,10 @@ func (d *clusterDir) saveInitResponse(response *hizov1.InitResponse) error {
 			return err
 		}
 	}
-	trust := response.Trust
-	if !strings.HasPrefix(trust, "hizo-trust-") {
-		trust = "hizo-trust-v1 " + response.ClusterId + " " + trust
-	}
+
 	return errors.Join(
 		atomicfile.Write(d.path("ca.pem"), response.CaPem),
-		atomicfile.Write(d.path("trust"), []byte(strings.TrimSpace(trust)+"\n")),
+		atomicfile.Write(d.path("trust"), []byte(response.Trust+"\n")),
 	)
 }
 

@@ -45,6 +45,9 @@ func Read(path string, identities []age.Identity) (string, error) {
 		return "", fmt.Errorf("share %s is encrypted: pass --identity FILE, the age identity of its key holder", path)
 	}
 	opened, err := age.Decrypt(armor.NewReader(bytes.NewReader(b)), identities...)
+	if _, ok := errors.AsType[*age.NoIdentityMatchError](err); ok {
+		return "", fmt.Errorf("share %s belongs to another key holder: pass their identity with --identity FILE", path)
+	}
 	if err != nil {
 		return "", fmt.Errorf("share %s: %w", path, err)
 	}

@@ -101,7 +101,7 @@ const KEPT = new Set(["open", "aria-busy", "data-copied"]); // attributes that t
 // patch makes old look like fresh. It reuses nodes, which preserves the focus, typed text and results of forms.
 function patch(old, fresh) {
   if (old.nodeType !== Node.ELEMENT_NODE) return setText(old, fresh.textContent);
-  if (old.matches("[name=request-id], [data-fragment], [data-keep]")) return;
+  if (old.matches("[name=request-id], [data-fragment]")) return;
   for (const name of new Set([...old.getAttributeNames(), ...fresh.getAttributeNames()])) {
     const value = fresh.getAttribute(name);
     if (KEPT.has(name) || value === old.getAttribute(name)) continue;
@@ -260,11 +260,16 @@ function addRow(group) {
 async function readFile(file, area) {
   if (!file) return;
   if (file.size > MAX_FILE) return markField(area, "The file is too large. Use the command line.");
+  let text;
   try {
-    area.value = new TextDecoder("utf-8", { fatal: true }).decode(await file.arrayBuffer());
+    text = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true }).decode(await file.arrayBuffer());
   } catch {
     return markField(area, "The file is not UTF-8 text. Use the command line.");
   }
+  // A text area turns CR into LF. Files that are parsed do not depend on that, but a value must keep its bytes.
+  if (area.name !== "value") text = text.replace(/^\uFEFF/, "");
+  else if (text.includes("\r")) return markField(area, "Browsers change CR line endings. Use the command line.");
+  area.value = text;
   area.dispatchEvent(new Event("input", { bubbles: true }));
   preview(area.form);
 }

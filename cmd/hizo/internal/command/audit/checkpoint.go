@@ -6,6 +6,8 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/cli"
 )
 
+const signingDelay = "records are signed about every 10 seconds, so the newest ones may be missing"
+
 type checkpointCmd struct {
 	Output string `short:"o" type:"path" placeholder:"FILE" help:"Write the checkpoint to this file (default: standard output)."`
 }
@@ -17,6 +19,8 @@ func (c *checkpointCmd) Run(s *cli.Session, cl *client.Client) error {
 	if err != nil {
 		return err
 	}
+	s.Note("the checkpoint covers %d records, up to %s; %s", r.GetSize(), cli.FormatTimeMilli(r.GetTimeUnixMs()),
+		signingDelay)
 	if c.Output == "" {
 		return s.ShowDocument("checkpoint", r.GetCheckpoint())
 	}

@@ -18,6 +18,9 @@ type exportCmd struct {
 }
 
 func (c *exportCmd) Run(s *cli.Session, cl *client.Client) error {
+	if c.To == 0 {
+		s.Note("the export ends at the newest checkpoint; %s", signingDelay)
+	}
 	if c.Output == "" {
 		return export(s, cl, c.From, c.To, s.Stdout)
 	}

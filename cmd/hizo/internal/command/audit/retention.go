@@ -67,11 +67,8 @@ func (*retentionShowCmd) Run(s *cli.Session, cl *client.Client) error {
 
 // formatRetention formats a retention period. 0 means forever.
 func formatRetention(seconds int64) string {
-	switch {
-	case seconds == 0:
+	if seconds == 0 {
 		return "forever"
-	case seconds%86400 == 0:
-		return fmt.Sprintf("for %dd", seconds/86400)
 	}
-	return "for " + cli.FormatSeconds(seconds)
+	return "for " + cli.FormatDays(seconds)
 }

@@ -217,11 +217,7 @@ func sinkChangeText(c *hizov1.SinkChange) string {
 func sinkText(s *hizov1.Sink) string {
 	parts := []string{s.GetKind()}
 	for _, key := range slices.Sorted(maps.Keys(s.GetOptions())) {
-		value := s.GetOptions()[key]
-		if line, _, more := strings.Cut(value, "\n"); more {
-			value = fmt.Sprintf("%s … (%d bytes)", line, len(value))
-		}
-		parts = append(parts, key+"="+value)
+		parts = append(parts, key+"="+cli.FirstLine(s.GetOptions()[key]))
 	}
 	add := func(set bool, text string) {
 		if set {

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/hizov1"
@@ -43,11 +44,29 @@ func (c *whoCmd) Run(s *cli.Session, cl *client.Client) error {
 	for _, r := range found.Releases {
 		row := []string{
 			fmt.Sprint(r.Sequence), cli.FormatTimeMilli(r.TimeUnixMs), r.Principal, r.How, cli.FormatVersion(r.Version),
-			cmp.Or(r.Field, "*"), cli.OrDash(r.Detail),
+			cmp.Or(r.Field, "*"), cli.OrDash(releaseDetail(r)),
 			cli.OrDash(r.ClientAddress), r.Reason,
 		}
 		t.Add(row[:len(t.Head)]...)
 	}
 	noteIncomplete(s, found.NextBefore, found.Gap)
 	return s.Show(found, t)
+}
+
+// releaseDetail returns the DETAIL column of a release. The records of backups and restores hold
+// hundreds of characters of keys and hashes, which would push the other columns off the screen.
+// They remain in the JSON output and in `hizo audit search`.
+func releaseDetail(r *hizov1.Release) string {
+	if r.How != "backup" {
+		return r.Detail
+	}
+	for word := range strings.FieldsSeq(r.Detail) {
+		if name, ok := strings.CutPrefix(word, "name="); ok {
+			return name
+		}
+		if digest, ok := strings.CutPrefix(word, "backup="); ok {
+			return fmt.Sprintf("restore of the backup with sha256 %.16s…", digest)
+		}
+	}
+	return r.Detail
 }

@@ -1,13 +1,13 @@
 package auth
 
 import (
+	"errors"
 	"fmt"
 	"strings"
 
 	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/cmd/hizo/internal/cli"
-	"github.com/hizo/hizo/cmd/hizo/internal/settings"
 )
 
 // maxKeySet is the maximum size of a JSON Web Key Set, in bytes. It matches the server's limit.
@@ -41,20 +41,43 @@ type issuerPutCmd struct {
 	RevokeLogins bool         `help:"Revoke all tokens issued through this identity provider."`
 }
 
+// Issuer URLs of the identity providers that have a dedicated flag.
+const (
+	GitHubIssuer = "https://token.actions.githubusercontent.com"
+	GitLabIssuer = "https://gitlab.com"
+)
+
 func (c *issuerPutCmd) Run(s *cli.Session, cl *client.Client) error {
 	if err := s.CheckRecordedURL("--keys-url", c.KeysURL); err != nil {
 		return err
 	}
-	// Request checks which flags are combined. The contents of the files replace their names below.
-	in, err := (&settings.Issuer{
-		URL: c.URL, GitHub: c.GitHub, GitLab: c.GitLab, TrustDomain: c.TrustDomain, Keys: c.Keys, KeysURL: c.KeysURL,
-		Bundle: c.Bundle, AllowLocal: c.AllowLocal, Audience: c.Audience, Algorithm: c.Algorithm, Once: c.Once,
-		MaxAge: settings.Seconds(c.MaxAge.Seconds()),
-	}).Request(c.Name)
-	if err != nil {
-		return err
+	in := &hizov1.Issuer{
+		Name: c.Name, Kind: "oidc", Url: c.URL, KeysUrl: c.KeysURL, AllowLocal: c.AllowLocal, Audiences: c.Audience,
+		Algorithms: c.Algorithm, Once: c.Once, MaxAgeSeconds: c.MaxAge.Seconds(),
 	}
-	if keys := c.Keys + c.Bundle; keys != "" {
+	keys := c.Keys
+	switch {
+	case c.GitHub:
+		in.Url, in.Once = GitHubIssuer, true
+	case c.GitLab:
+		in.Url, in.Once = GitLabIssuer, true
+	case c.TrustDomain != "":
+		in.Kind, in.Url = "spiffe", "spiffe://"+c.TrustDomain
+		if keys = c.Bundle; keys == "" {
+			return errors.New(
+				"a trust domain needs its trust bundle: --bundle FILE (spire-server bundle show -format spiffe)")
+		}
+	case c.URL == "":
+		return errors.New("no identity provider is given: pass --url URL, --github, --gitlab, or --trust-domain NAME")
+	}
+	if c.Bundle != "" && c.TrustDomain == "" {
+		return errors.New("--bundle belongs to --trust-domain: pass the keys of another issuer with --keys")
+	}
+	if (c.GitHub || c.GitLab) && len(in.Algorithms) == 0 {
+		in.Algorithms = []string{"RS256"}
+	}
+	var err error
+	if keys != "" {
 		if in.Keys, err = cli.ReadFile(keys, maxKeySet); err != nil {
 			return fmt.Errorf("keys of the issuer: %w", err)
 		}

@@ -128,6 +128,11 @@ func (c *verifyCmd) Run(s *cli.Session) error {
 			return fmt.Errorf("%s belongs to the log %s, but the backup belongs to %s", c.Checkpoint,
 				note.Origin, h.Origin)
 		}
+		if warning, err := report.CheckCheckpoint(note); err != nil {
+			return fmt.Errorf("NOT VERIFIED: %s: %w", c.Checkpoint, err)
+		} else if warning != "" {
+			s.Note("warning: %s", warning)
+		}
 		text := "none: the backup is as new as the checkpoint, or newer"
 		if note.Size > h.Records {
 			behind = note.Size - h.Records

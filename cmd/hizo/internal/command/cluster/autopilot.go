@@ -24,16 +24,12 @@ func (autopilotShowCmd) Run(s *cli.Session, cl *client.Client) error {
 
 type autopilotSetCmd struct {
 	Stabilize    *time.Duration `placeholder:"TIME" help:"How long a member must stay up to date before it becomes a voter."`
-	CleanUpAfter *time.Duration `xor:"cleanup" placeholder:"TIME" help:"Remove members that have been unreachable for this long. At least three voters always remain. No member is removed while too few others are reachable."`
-	NoCleanUp    bool           `xor:"cleanup" help:"Never remove unreachable members (the default)."`
+	CleanUpAfter *time.Duration `placeholder:"TIME" help:"Remove members that have been unreachable for this long, or never for 0s (the default). At least three voters always remain. No member is removed while too few others are reachable."`
 }
 
 func (c *autopilotSetCmd) Run(s *cli.Session, cl *client.Client) error {
-	if c.NoCleanUp {
-		c.CleanUpAfter = new(time.Duration)
-	}
 	if c.Stabilize == nil && c.CleanUpAfter == nil {
-		return errors.New("nothing to change: pass --stabilize, --clean-up-after or --no-clean-up")
+		return errors.New("nothing to change: pass --stabilize or --clean-up-after")
 	}
 	m, err := cl.Cluster().SetMembership(s.Ctx, &hizov1.SetMembershipRequest{
 		StabilizeMs: milliseconds(c.Stabilize), CleanUpAfterMs: milliseconds(c.CleanUpAfter),

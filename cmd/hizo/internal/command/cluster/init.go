@@ -70,10 +70,10 @@ func (c *initCmd) Run(s *cli.Session) error {
 	if c.Out != "" {
 		if err := c.write(made); err != nil {
 			s.Note("warning: not every file could be written into %s (%v): keep the following output, it is not shown again", c.Out, err)
-			return c.print(s, made, "")
+			return c.print(s, made, addr, "")
 		}
 	}
-	return c.print(s, made, c.Out)
+	return c.print(s, made, addr, c.Out)
 }
 
 func shareFile(i int) string { return fmt.Sprintf("share-%d.age", i+1) }
@@ -140,7 +140,7 @@ type initialized struct {
 	Directory         string   `json:"directory,omitempty"`
 }
 
-func (c *initCmd) print(s *cli.Session, made *hizov1.InitResponse, dir string) error {
+func (c *initCmd) print(s *cli.Session, made *hizov1.InitResponse, addr, dir string) error {
 	r := initialized{
 		ClusterID: made.GetClusterId(), CA: string(made.GetCaPem()), Trust: made.GetTrust(),
 		EnrollmentCode: made.GetEnrollmentCode(), EnrollmentExpires: made.GetEnrollmentExpiresUnix(), Directory: dir,
@@ -156,7 +156,7 @@ func (c *initCmd) print(s *cli.Session, made *hizov1.InitResponse, dir string) e
 	}
 	var b strings.Builder
 	cli.Table{Rows: [][]string{{"cluster", r.ClusterID}, {"trust", r.Trust}}}.Write(&b)
-	enroll := "hizo login --enroll --user NAME"
+	enroll, ca := "hizo login --enroll --user NAME", "FILE"
 	if dir == "" {
 		fmt.Fprintf(&b, "\nCA of the cluster (save it as a file and set HIZO_CACERT to that file):\n%s", r.CA)
 		for i, share := range r.KeyHolderShares {
@@ -170,7 +170,9 @@ func (c *initCmd) print(s *cli.Session, made *hizov1.InitResponse, dir string) e
 			"\nIn %s: ca.pem, trust, share-1.age to %s for the key holders, and enrollment,\nthe code of the first SecurityEngineer, valid once until %s\n",
 			dir, shareFile(len(r.KeyHolderShares)-1), cli.FormatTime(r.EnrollmentExpires))
 		enroll += " --code-file " + filepath.Join(dir, "enrollment")
+		ca = filepath.Join(dir, "ca.pem")
 	}
+	b.WriteString("The shares are numbered in the order of --key-holder.\n")
 	switch {
 	case r.Link == "":
 		s.Note("warning: the cluster created no one-time link for the web UI: `hizo user link NAME --by-key-holders` creates one")
@@ -183,6 +185,6 @@ func (c *initCmd) print(s *cli.Session, made *hizov1.InitResponse, dir string) e
 	if _, err := s.Stdout.WriteString(b.String()); err != nil {
 		return err
 	}
-	s.Note("next: give each key holder their share, then run: %s", enroll)
+	s.Note("next: give each key holder their share, then run: %s --addrs %s --cacert %s", enroll, addr, ca)
 	return nil
 }

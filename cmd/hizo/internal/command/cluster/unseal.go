@@ -14,24 +14,10 @@ type unsealCmd struct{ keyshare.Flags }
 // Run submits the unseal shares to the first reachable node. Each node collects shares in its own
 // memory, so all key holders must submit their shares to the same node.
 func (c *unsealCmd) Run(s *cli.Session) error {
-	cfg, err := s.CredentialConfig() // no token is used, because a sealed cluster accepts no logins
-	if err != nil {
-		return err
-	}
-	all, err := client.New(cfg)
-	if err != nil {
-		return err
-	}
-	defer all.Close()
-	shares, err := c.ReadShares(s)
-	defer func() {
-		for _, share := range shares {
-			clear(share)
-		}
-	}()
-	if err != nil {
-		return err
-	}
+	return c.Submit(s, func(all *client.Client, shares [][]byte) error { return c.unseal(s, all, shares) })
+}
+
+func (c *unsealCmd) unseal(s *cli.Session, all *client.Client, shares [][]byte) error {
 	for i, addr := range all.Addrs() {
 		one, err := all.Node(addr)
 		if err != nil {

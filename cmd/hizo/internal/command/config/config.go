@@ -74,8 +74,8 @@ func (c *checkCmd) Run(s *cli.Session) error {
 	if err != nil {
 		return err
 	}
-	if files.CheckReferences(); files.Err() != nil {
-		return files.Err()
+	if err := files.CheckReferences(); err != nil {
+		return err
 	}
 	return s.ShowValue(map[string]any{"objects": files.Len(), "hash": files.Hash},
 		cli.Table{Rows: [][]string{{"valid objects", fmt.Sprint(files.Len())}, {"hash", files.Hash}}})
@@ -144,7 +144,7 @@ func (c *applyCmd) Run(s *cli.Session) error {
 		s.Note("done: %s", step.Text)
 	})
 	if err != nil && done > 0 {
-		s.Note("the files are partly applied: run the command again to finish")
+		s.Note("the files are partly applied: fix the following error, then run the command again to finish")
 	}
 	return err
 }

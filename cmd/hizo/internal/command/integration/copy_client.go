@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 
 	"github.com/hizo/hizo/cmd/hizo/internal/cli"
+	"github.com/hizo/hizo/cmd/internal/atomicfile"
 )
 
 // copyClientCmd exists because the client's image has no cp.
@@ -35,14 +36,8 @@ func copyProgram(from, to string) error {
 		return err
 	}
 	defer source.Close()
-	temp, err := os.CreateTemp(filepath.Dir(to), ".hizo-*")
-	if err != nil {
-		return err
-	}
-	defer os.Remove(temp.Name())
-	_, err = io.Copy(temp, source)
-	if err := errors.Join(err, temp.Chmod(0o755), temp.Close()); err != nil {
-		return err
-	}
-	return os.Rename(temp.Name(), to)
+	return atomicfile.Replace(to, func(f *os.File) error {
+		_, err := io.Copy(f, source)
+		return errors.Join(err, f.Chmod(0o755))
+	})
 }

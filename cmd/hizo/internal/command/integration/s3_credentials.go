@@ -25,7 +25,6 @@ type s3CredentialsCmd struct {
 	Lifetime time.Duration  `default:"30m" help:"Lifetime of the key, from 16m to 1h. The key stays valid for this long during a rotation."`
 
 	joblogin.Federated
-	Execution string `default:"s3-credentials" placeholder:"TEXT" help:"Name of this run in the audit log."`
 }
 
 // processCredentials is the output of a credential_process (AWS SDKs and Tools Reference Guide,
@@ -56,7 +55,7 @@ func (c *s3CredentialsCmd) Run(s *cli.Session) error {
 	}
 	where := name.Resource{Vault: c.Secret.Vault, Path: c.Secret.Path}
 	got, err := inject.Fetch(s.Ctx, injector, inject.Request{
-		Execution: c.Execution, Lifetime: c.Lifetime,
+		Execution: "s3-credentials", Lifetime: c.Lifetime,
 		References: []name.Reference{
 			{Resource: where, Field: "access_key_id"}, {Resource: where, Field: "secret_access_key"},
 		},

@@ -1,7 +1,6 @@
 package login
 
 import (
-	"bufio"
 	"cmp"
 	"errors"
 	"fmt"
@@ -83,12 +82,10 @@ func (c *Cmd) chooseMethod(s *cli.Session, t *target) error {
 	case !s.Interactive():
 		return errNoMethod
 	default:
-		fmt.Fprint(s.Stderr, "User name (leave empty for single sign-on): ")
-		line, err := s.Interruptible(func() ([]byte, error) { return bufio.NewReader(s.Stdin).ReadBytes('\n') })
-		if err != nil {
+		var err error
+		if c.User, err = s.ReadLine("User name (leave empty for single sign-on):"); err != nil {
 			return err
 		}
-		c.User = strings.TrimSpace(string(line))
 	}
 	c.SSO = c.User == ""
 	return nil

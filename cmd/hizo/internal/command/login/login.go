@@ -27,9 +27,8 @@ type Cmd struct {
 	Enroll   bool   `help:"Create the user that --user names. Requires a one-time enrollment code. Prompts for the code and a new password, or reads them as two lines from standard input."`
 	CodeFile string `type:"path" placeholder:"FILE" help:"Read the enrollment code from a file."`
 
-	Workload      cli.WorkloadName `xor:"who" placeholder:"VAULT/NAME" help:"Log in as a workload, with a one-time secret ID."`
-	SecretIDFile  string           `name:"secret-id-file" xor:"secretid" placeholder:"FILE" help:"Read the secret ID from a file."`
-	SecretIDStdin bool             `name:"secret-id-stdin" xor:"secretid" help:"Read the secret ID from standard input."`
+	Workload     cli.WorkloadName `xor:"who" placeholder:"VAULT/NAME" help:"Log in as a workload, with a one-time secret ID."`
+	SecretIDFile string           `name:"secret-id-file" placeholder:"FILE" help:"Read the secret ID from a file, or from standard input for -."`
 
 	joblogin.Federated
 
@@ -148,11 +147,7 @@ func (c *Cmd) login(s *cli.Session, cfg client.Config) (*hizov1.LoginResponse, e
 		defer clear(password)
 		return cl.Auth().Login(s.Ctx, &hizov1.LoginRequest{User: c.User, Password: password, TtlSeconds: ttl})
 	}
-	file := c.SecretIDFile
-	if c.SecretIDStdin {
-		file = "-"
-	}
-	return joblogin.WithSecretID(s.Ctx, s, cl, string(c.Workload), file, ttl)
+	return joblogin.WithSecretID(s.Ctx, s, cl, string(c.Workload), c.SecretIDFile, ttl)
 }
 
 func (c *Cmd) enroll(s *cli.Session, cl *client.Client) (*hizov1.LoginResponse, error) {

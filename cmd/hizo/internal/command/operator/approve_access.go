@@ -21,31 +21,17 @@ func (c *approveAccessCmd) Run(s *cli.Session) error {
 	if err != nil || len(hash) != 32 {
 		return fmt.Errorf("%q is not an ID from `hizo cluster recover-access`: it has 64 hex digits", c.ID)
 	}
-	cfg, err := s.CredentialConfig() // no token is needed: the key holder's unseal share authenticates the request
-	if err != nil {
-		return err
-	}
-	cl, err := client.New(cfg)
-	if err != nil {
-		return err
-	}
-	defer cl.Close()
-	shares, err := c.ReadShares(s)
-	defer func() {
-		for _, share := range shares {
-			clear(share)
-		}
-	}()
-	if err != nil {
-		return err
-	}
 	var p *hizov1.ApproveAccessResponse
-	for _, share := range shares {
-		if p, err = cl.Cluster().ApproveAccess(s.Ctx, &hizov1.ApproveAccessRequest{
-			CodeHash: hash, Share: string(share), LinkFor: c.LinkFor,
-		}); err != nil {
-			return err
+	if err := c.Submit(s, func(cl *client.Client, shares [][]byte) (err error) {
+		for _, share := range shares {
+			req := &hizov1.ApproveAccessRequest{CodeHash: hash, Share: string(share), LinkFor: c.LinkFor}
+			if p, err = cl.Cluster().ApproveAccess(s.Ctx, req); err != nil {
+				break
+			}
 		}
+		return err
+	}); err != nil {
+		return err
 	}
 	t := cli.Pair("approvals", fmt.Sprintf("%d of %d", p.GetHave(), p.GetNeed()))
 	if p.GetExpiresUnix() > 0 {

@@ -12,7 +12,7 @@ import (
 
 type allowCmd struct {
 	pipelineOf
-	User []string `arg:"" name:"who" help:"Users (user/NAME), single sign-on groups (group/NAME) or workloads (workload/VAULT/NAME)."`
+	User []string `arg:"" name:"who" help:"Users (user/NAME), single sign-on groups (group/NAME) or workloads (workload/VAULT/NAME). A workload runs one pipeline at most."`
 }
 
 // change allows or disallows the users and groups, and then the workloads.

@@ -8,12 +8,14 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/cli"
 )
 
-type checkCmd struct{ pipelineOf }
+type checkCmd struct{ pipelineOrDefault }
 
 func (c *checkCmd) Run(s *cli.Session, cl *client.Client) error {
-	r, err := cl.Pipelines().Check(s.Ctx, &hizov1.CheckPipelineRequest{
-		Vault: c.Pipeline.Vault, Name: c.Pipeline.Name, WithRuns: true,
-	})
+	p, err := c.get(s)
+	if err != nil {
+		return err
+	}
+	r, err := cl.Pipelines().Check(s.Ctx, &hizov1.CheckPipelineRequest{Vault: p.Vault, Name: p.Name, WithRuns: true})
 	if err != nil {
 		return err
 	}

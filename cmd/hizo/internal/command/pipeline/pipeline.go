@@ -3,6 +3,7 @@
 package pipeline
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"maps"
@@ -24,9 +25,8 @@ type Cmd struct {
 	Show      showCmd      `cmd:"" help:"Show a pipeline's workloads, users, variables and keys."`
 	Check     checkCmd     `cmd:"" help:"Show what the next run would get, and why runs were denied. Exits with 2 if a run would be denied."`
 	Delete    deleteCmd    `cmd:"" help:"Delete a pipeline with its variables and keys."`
-	Identity  identityCmd  `cmd:"" help:"Set which workloads run a pipeline."`
 	Allow     allowCmd     `cmd:"" help:"Let users, groups or workloads run a pipeline under their own login."`
-	Disallow  disallowCmd  `cmd:"" help:"Stop users or groups from running a pipeline, and revoke the leases of their runs."`
+	Disallow  disallowCmd  `cmd:"" help:"Stop users, groups or workloads from running a pipeline, and revoke the leases of their runs."`
 	Env       envCmd       `cmd:"" help:"Set which variables a run gets."`
 	Set       setCmd       `cmd:"" help:"Set how long \"hizo agent\" can cache the values for use while the cluster is unreachable."`
 	Key       keyCmd       `cmd:"" help:"Print or rotate the public key used to encrypt variables."`
@@ -38,6 +38,22 @@ type Cmd struct {
 // pipelineOf is the argument that names a command's pipeline.
 type pipelineOf struct {
 	Pipeline cli.PipelineName `arg:"" name:"vault/name" help:"Name of the pipeline."`
+}
+
+// pipelineOrDefault is the argument of a command that only reads a pipeline.
+type pipelineOrDefault struct {
+	Pipeline cli.PipelineName `arg:"" optional:"" name:"vault/name" help:"Name of the pipeline (default: HIZO_PIPELINE, or that of .hizo.yaml)."`
+}
+
+func (c *pipelineOrDefault) get(s *cli.Session) (name.PipelineName, error) {
+	if c.Pipeline.Name != "" {
+		return c.Pipeline.PipelineName, nil
+	}
+	text, err := s.DefaultPipeline(false)
+	if text == "" {
+		return name.PipelineName{}, cmp.Or(err, errors.New("name a pipeline as VAULT/NAME: see `hizo pipeline list`"))
+	}
+	return name.ParsePipeline(text)
 }
 
 // showPipeline prints the pipeline that an RPC returned, or returns err if the RPC failed.
@@ -106,12 +122,14 @@ func (c *listCmd) Run(s *cli.Session, cl *client.Client) error {
 	return s.Show(all, t)
 }
 
-type showCmd struct{ pipelineOf }
+type showCmd struct{ pipelineOrDefault }
 
 func (c *showCmd) Run(s *cli.Session, cl *client.Client) error {
-	resp, err := cl.Pipelines().GetPipeline(s.Ctx, &hizov1.GetPipelineRequest{
-		Vault: c.Pipeline.Vault, Name: c.Pipeline.Name,
-	})
+	p, err := c.get(s)
+	if err != nil {
+		return err
+	}
+	resp, err := cl.Pipelines().GetPipeline(s.Ctx, &hizov1.GetPipelineRequest{Vault: p.Vault, Name: p.Name})
 	return showPipeline(s, resp, err)
 }
 
@@ -129,36 +147,6 @@ func (c *deleteCmd) Run(s *cli.Session, cl *client.Client) error {
 		Vault: c.Pipeline.Vault, Name: c.Pipeline.Name,
 	})
 	return s.ShowResult(r, err, cli.Pair("deleted", c.Pipeline.String()))
-}
-
-type identityCmd struct {
-	Add    identityAddCmd    `cmd:"" help:"Let workloads run a pipeline."`
-	Remove identityRemoveCmd `cmd:"" help:"Stop workloads from running a pipeline."`
-}
-
-type identityAddCmd struct {
-	pipelineOf
-	Workload []string `arg:"" help:"Workloads of the same vault that will run the pipeline. A workload runs one pipeline at most."`
-}
-
-func (c *identityAddCmd) Run(s *cli.Session, cl *client.Client) error {
-	p, err := cl.Pipelines().SetIdentities(s.Ctx, &hizov1.SetIdentitiesRequest{
-		Vault: c.Pipeline.Vault, Name: c.Pipeline.Name, Add: c.Workload,
-	})
-	noteAllFields(s, p.GetVariables())
-	return showPipeline(s, p, err)
-}
-
-type identityRemoveCmd struct {
-	pipelineOf
-	Workload []string `arg:"" help:"Workloads that will no longer run the pipeline."`
-}
-
-func (c *identityRemoveCmd) Run(s *cli.Session, cl *client.Client) error {
-	resp, err := cl.Pipelines().SetIdentities(s.Ctx, &hizov1.SetIdentitiesRequest{
-		Vault: c.Pipeline.Vault, Name: c.Pipeline.Name, Remove: c.Workload,
-	})
-	return showPipeline(s, resp, err)
 }
 
 type setCmd struct {

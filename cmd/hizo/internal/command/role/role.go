@@ -70,7 +70,36 @@ type revokeCmd struct{ roleOf }
 
 func (c *revokeCmd) Run(s *cli.Session, cl *client.Client) error {
 	r, err := cl.Identities().RevokeRole(s.Ctx, c.request())
+	if len(r.GetRoles()) == 0 && (err == nil || client.IsReason(err, hizov1.ReasonNotFound)) {
+		c.noteOtherAccess(s, cl)
+	}
 	return c.show(s, r, err)
+}
+
+// noteOtherAccess lists the principal's roles in other scopes, and the pipelines that it can run without a role.
+// It ignores errors, because callers who revoke their own role can no longer list these.
+func (c *revokeCmd) noteOtherAccess(s *cli.Session, cl *client.Client) {
+	who, _ := name.ParseGrantee(c.Name) // the cluster has validated it
+	roles, err := cl.Identities().ListRoles(s.Ctx, &hizov1.ListRolesRequest{})
+	if err != nil {
+		return
+	}
+	for _, b := range roles.GetBindings() {
+		if b.GetPrincipal() == who.String() && b.GetVault() != c.Vault {
+			scope := "cluster-wide"
+			if b.GetVault() != "" {
+				scope = "in " + identities.Scope(b)
+			}
+			s.Note("%s still has the role %s %s", who, b.GetRole(), scope)
+		}
+	}
+	pipelines, _ := cli.ListAllPipelines(s.Ctx, cl, c.Vault)
+	for _, p := range pipelines.GetItems() {
+		if slices.Contains(p.GetRunners(), who.String()) {
+			s.Note("%s can still run %s: revoke that with `hizo pipeline disallow %[2]s %[3]s`",
+				who, p.GetVault()+"/"+p.GetName(), name.ShellWord(who.String()))
+		}
+	}
 }
 
 // show prints the roles that the principal has after a change, or returns err if the change failed.
@@ -79,9 +108,9 @@ func (c *roleOf) show(s *cli.Session, r *hizov1.RoleResponse, err error) error {
 		s.Note("warning: by changing an address, this Writer can make these pipelines send their other values there: %s",
 			strings.Join(affected, ", "))
 	}
-	label := "roles of " + c.Name
+	label := "cluster-wide roles of " + c.Name
 	if c.Vault != "" {
-		label += " in " + c.Vault
+		label = "roles of " + c.Name + " in " + c.Vault
 	}
 	roles := slices.Clone(r.GetRoles())
 	for _, path := range r.GetWriterPaths() {

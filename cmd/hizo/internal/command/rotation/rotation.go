@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strings"
 
 	"github.com/alecthomas/kong"
 
@@ -97,6 +96,10 @@ func (c *setCmd) Run(s *cli.Session, cl *client.Client, line *kong.Context) erro
 	if err := showRotation(s, resp, err); err != nil {
 		return err
 	}
+	if every, grace := resp.GetEverySeconds(), resp.GetGraceSeconds(); every > 0 && grace > every {
+		s.Note("warning: the grace period (%s) is longer than --every (%s), and a rotation starts only after the "+
+			"previous one has finished: lower --grace", display.Duration(grace), display.Duration(every))
+	}
 	return c.dryRun(s, cl)
 }
 
@@ -122,11 +125,7 @@ func rotationTable(r *hizov1.Rotation) cli.Table {
 	t.Add("secret", r.GetVault()+"/"+r.GetPath())
 	t.Add("target", r.GetTarget())
 	for _, option := range slices.Sorted(maps.Keys(r.GetOptions())) {
-		value, _, more := strings.Cut(r.GetOptions()[option], "\n")
-		if more {
-			value += " …"
-		}
-		t.Add("  "+option, value)
+		t.Add("  "+option, cli.FirstLine(r.GetOptions()[option]))
 	}
 	t.Add("when", display.Schedule(r))
 	t.Add("old value", formatRetirement(r))

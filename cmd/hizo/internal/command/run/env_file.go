@@ -2,6 +2,7 @@ package run
 
 import (
 	"fmt"
+	"path/filepath"
 	"strings"
 
 	"github.com/hizo/hizo/api/dotenv"
@@ -92,28 +93,25 @@ func (f *envFiles) variables() (out []variable, _ error) {
 // expand parses the env files again after the values have been fetched (the second pass). It adds
 // the variables that contain no secret reference to cmd. `fetched` holds the fetched values as
 // NAME=VALUE: those requested by flags, by the pipeline, and by references in the files.
-func (f *envFiles) expand(cmd *child.Command, vars []variable, fetched []string) error {
+func (f *envFiles) expand(cmd *child.Command, vars variables, fetched []string) error {
 	if len(f.paths) == 0 {
 		return nil
 	}
-	final, env, got := map[string]variable{}, dotenv.Environ(f.inherited), dotenv.Environ(fetched)
-	for _, v := range vars {
-		final[v.name] = v
-	}
+	env, got := dotenv.Environ(f.inherited), dotenv.Environ(fetched)
 	for key, value := range env {
 		if values.Wanted(value) {
 			env[key] = unresolved
 		}
 	}
 	for key, value := range got {
-		if v := final[key]; v.assignment == 0 || v.want == nil { // a file's reference counts from its line on
+		if v := vars.get(key); v.assignment == 0 || v.want == nil { // a file's reference counts from its line on
 			env[key] = value
 		}
 	}
 	assignment := 0
 	warnings, err := f.parse(env, func(_ string, v dotenv.Variable) (string, error) {
 		assignment++
-		last, wanted := final[v.Name], values.Wanted(v.Literal)
+		last, wanted := vars.get(v.Name), values.Wanted(v.Literal)
 		switch {
 		case last.assignment == 0: // a flag overrides the files
 			return got[v.Name], nil
@@ -150,4 +148,30 @@ func countReferences(s string) int {
 func errUnresolved(variable string) error {
 	return fmt.Errorf("%s expands a reference or an encrypted variable that is inherited or replaced later, "+
 		"and so is not resolved: set it once, in the file", variable)
+}
+
+// warn warns of mistyped references, and if a file named .env holds references or encrypted variables.
+// Some programs load that file over their environment, and then use its text as the values.
+func (f *envFiles) warn(note func(format string, args ...any)) {
+	reloaded := false
+	for i, path := range f.paths {
+		for _, warning := range mistypedReferences(path, f.texts[i]) {
+			note("warning: %s", warning)
+		}
+		reloaded = reloaded || filepath.Base(path) == ".env" && values.Wanted(f.texts[i])
+	}
+	if reloaded {
+		note("warning: Dagster and load_dotenv(override=True) replace the values with the references in .env: rename the file, for example to hizo.env")
+	}
+}
+
+// mistypedReferences returns a warning for each line with a text such as hizo:/ml/db#password.
+func mistypedReferences(path, text string) (warnings []string) {
+	for i, line := range strings.Split(text, "\n") {
+		if name.HasMistypedReference(line) {
+			warnings = append(warnings, fmt.Sprintf(
+				"%s:%d: this looks like a reference, but is kept as text: write hizo://VAULT/PATH#FIELD", path, i+1))
+		}
+	}
+	return warnings
 }

@@ -12,7 +12,6 @@ import (
 	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/dotenv"
 	"github.com/hizo/hizo/api/inject"
-	"github.com/hizo/hizo/api/name"
 	"github.com/hizo/hizo/cmd/hizo/internal/cli"
 	"github.com/hizo/hizo/cmd/hizo/internal/ramdir"
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
@@ -23,16 +22,15 @@ import (
 type idTokenFile struct{ variable, audience string }
 
 // idTokenFiles parses the --id-token flags. The vars argument holds the command's other variables.
-func (c *Cmd) idTokenFiles(vars []variable) (out []idTokenFile, _ error) {
+func (c *Cmd) idTokenFiles(vars variables) (out []idTokenFile, _ error) {
 	for _, flag := range c.IDToken {
 		key, audience, named := strings.Cut(flag, "=")
 		if !named || !dotenv.ValidName(key) {
 			key, audience = "HIZO_ID_TOKEN_FILE", flag
-		} else if !c.AllowReserved && name.ReservedVariable(key) {
-			return nil, errReserved(key)
+		} else if err := c.checkReserved(key); err != nil {
+			return nil, err
 		}
-		if slices.ContainsFunc(out, func(f idTokenFile) bool { return f.variable == key }) ||
-			slices.ContainsFunc(vars, func(v variable) bool { return v.name == key }) {
+		if slices.ContainsFunc(out, func(f idTokenFile) bool { return f.variable == key }) || vars.has(key) {
 			return nil, fmt.Errorf("the variable %s is set twice: choose another with --id-token NAME=AUDIENCE", key)
 		}
 		out = append(out, idTokenFile{key, audience})

@@ -1,12 +1,10 @@
 package run
 
 import (
-	"bytes"
 	"errors"
 	"fmt"
 	"os"
 	"slices"
-	"strings"
 
 	"github.com/hizo/hizo/api/dotenv"
 	"github.com/hizo/hizo/cmd/hizo/internal/child"
@@ -21,7 +19,7 @@ import (
 type runJob struct {
 	path      string
 	argv      []string
-	vars      []variable // variables from the environment, files and flags; pipeline variables are added later
+	vars      variables // variables from the environment, files and flags; pipeline variables are added later
 	files     envFiles
 	templates templates
 	idTokens  []idTokenFile
@@ -52,26 +50,26 @@ func (j *runJob) losesValuesOnExit() bool {
 // secrets are fetched. If a flag or an env file sets the variable to a value from the cluster,
 // getenv returns the placeholder `unresolved`.
 func (j *runJob) getenv(name string) string {
-	switch i := slices.IndexFunc(j.vars, func(v variable) bool { return v.name == name }); {
-	case i >= 0 && j.vars[i].want != nil:
+	switch v := j.vars.get(name); {
+	case v.want != nil:
 		return unresolved
-	case i >= 0:
-		return j.vars[i].plain
+	case v.name != "":
+		return v.plain
 	case j.pristine:
 		return ""
 	}
 	return dotenv.Environ(j.inherited)[name]
 }
 
+// passedOn returns the inherited variables that the command gets.
+func (j *runJob) passedOn(set *values.Set) []string {
+	return values.Unset(j.inherited, func(key string) bool { return j.pristine || set.Has(key) || j.vars.has(key) })
+}
+
 // warnOfReferences warns about secret references (hizo://…) that the command would receive as
 // literal text instead of as values.
 func (j *runJob) warnOfReferences(set *values.Set, note func(format string, args ...any)) {
-	inherited := slices.DeleteFunc(slices.Clone(j.inherited), func(entry string) bool {
-		return j.pristine || slices.ContainsFunc(j.vars, func(v variable) bool {
-			return strings.HasPrefix(entry, v.name+"=")
-		})
-	})
-	values.WarnOfReferences(j.argv, inherited, set, "pass it with --env or --env-file", note)
+	values.WarnOfReferences(j.argv, j.passedOn(set), set, "pass it with --env or --env-file", note)
 	for _, v := range j.vars {
 		if value, ok := set.Get(v.name); ok && v.as != asVariable &&
 			values.Resolved(v.name, value.Bytes.Reveal()) != nil {
@@ -83,8 +81,7 @@ func (j *runJob) warnOfReferences(set *values.Set, note func(format string, args
 // Live implements supervise.Job. It reports whether the variable's value is delivered in a file,
 // and so can change while the command runs.
 func (j *runJob) Live(name string) bool {
-	return j.templates.own[name] ||
-		slices.ContainsFunc(j.vars, func(v variable) bool { return v.name == name && v.as == asFile })
+	return j.templates.own[name] || j.vars.get(name).as == asFile
 }
 
 // Update implements supervise.Job.
@@ -125,14 +122,7 @@ func (j *runJob) Command(set *values.Set) (child.Command, error) {
 	if err := j.Update(set); err != nil {
 		return cmd, err
 	}
-	if !j.pristine {
-		cmd.Env = slices.DeleteFunc(slices.Clone(j.inherited), func(entry string) bool {
-			key, _, _ := strings.Cut(entry, "=")
-			_, injected := set.Get(key)
-			return injected || slices.ContainsFunc(j.vars, func(v variable) bool { return v.name == key })
-		})
-	}
-	cmd.Env = append(cmd.Env, j.added...)
+	cmd.Env = append(j.passedOn(set), j.added...)
 	if err := j.addVariables(&cmd, set); err != nil {
 		for _, f := range cmd.Files {
 			f.Close()
@@ -163,7 +153,7 @@ func (j *runJob) addVariables(cmd *child.Command, set *values.Set) error {
 	}
 	var overridden []string // pipeline variables that a literal value replaces
 	for _, v := range set.Only(func(name string) bool { return !j.templates.own[name] }).Values {
-		if slices.ContainsFunc(j.vars, func(given variable) bool { return given.name == v.Name && given.want == nil }) {
+		if j.vars.has(v.Name) && j.vars.get(v.Name).want == nil {
 			overridden = append(overridden, v.Name+"="+string(v.Bytes.Reveal()))
 		} else if err := j.add(cmd, v); err != nil {
 			return err
@@ -189,7 +179,7 @@ func (j *runJob) Check(set *values.Set) error {
 		return err
 	}
 	for _, v := range set.Values {
-		if j.deliveryOf(v.Name) == asFile {
+		if j.vars.get(v.Name).as == asFile {
 			size += v.Bytes.Len() + os.Getpagesize()
 		}
 	}
@@ -199,18 +189,8 @@ func (j *runJob) Check(set *values.Set) error {
 	return errors.Join(j.dir.Write(scratch, make([]byte, size), j.mode), j.dir.Remove(scratch))
 }
 
-func (j *runJob) deliveryOf(name string) delivery {
-	as := asVariable
-	for _, given := range j.vars {
-		if given.name == name {
-			as = given.as
-		}
-	}
-	return as
-}
-
 func (j *runJob) add(cmd *child.Command, v values.Value) error {
-	switch j.deliveryOf(v.Name) {
+	switch j.vars.get(v.Name).as {
 	case asFile:
 		return addVariable(cmd, v.Name, []byte(j.dir.Path(v.Name)))
 	case asDescriptor:
@@ -224,20 +204,10 @@ func (j *runJob) add(cmd *child.Command, v values.Value) error {
 	return addVariable(cmd, v.Name, v.Bytes.Reveal())
 }
 
-// maxVariable is the maximum length of a NAME=VALUE entry on Linux, in bytes, including the final
-// NUL (MAX_ARG_STRLEN).
-const maxVariable = 128 << 10
-
 func addVariable(cmd *child.Command, name string, value []byte) error {
-	switch {
-	case bytes.IndexByte(value, 0) >= 0:
-		return fmt.Errorf("the value of %s has a NUL byte, which no variable can hold: use --secret-file", name)
-	case len(name)+len(value)+2 > maxVariable:
-		return fmt.Errorf("the value of %s is larger than a variable can be (%d bytes): use --secret-file",
-			name, maxVariable)
-	}
-	cmd.Env = append(cmd.Env, name+"="+string(value))
-	return values.Resolved(name, value)
+	entry, err := values.Entry(name, value, "use --secret-file")
+	cmd.Env = append(cmd.Env, entry)
+	return err
 }
 
 // GuardCmd is a hidden command that `hizo run --secret-file` starts as a separate process. That

@@ -16,11 +16,6 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
 )
 
-// overridesVariable holds the variables that nested runs have set, which take precedence over those
-// of the run that serves the socket. It is a URL query of NAME=REFERENCE. An empty reference means
-// that the variable holds a literal value or a path, which the socket's value must not replace.
-const overridesVariable = "HIZO_RUN_OVERRIDES"
-
 const loginAgain = "pass --no-socket to log in again"
 
 // hasLogin reports whether this run was given a login of its own.
@@ -46,7 +41,7 @@ func (c *Cmd) nested(s *cli.Session, wants values.Job) (*values.Cluster, error) 
 	req := sockapi.Request{Inherit: wants.Pipeline}
 	overrides := url.Values{}
 	if wants.Pipeline {
-		overrides = inheritedOverrides()
+		overrides = runsocket.Overrides()
 		if c.Pipeline.given || s.Pipeline != "" {
 			req.Pipeline = &s.Pipeline
 		}
@@ -72,21 +67,16 @@ func (c *Cmd) nested(s *cli.Session, wants values.Job) (*values.Cluster, error) 
 	return source, nil
 }
 
-func inheritedOverrides() url.Values {
-	overrides, _ := url.ParseQuery(os.Getenv(overridesVariable)) // only `hizo run` writes it
-	return overrides
-}
-
-// overrides returns the value of overridesVariable for the command of a nested run.
+// overrides returns the value of runsocket.OverridesVariable for the command of a nested run.
 func (j *runJob) overrides() string {
-	overrides := inheritedOverrides()
+	overrides := runsocket.Overrides()
 	for _, v := range j.vars {
 		overrides.Set(v.name, "")
 		if v.want != nil && v.as == asVariable {
 			overrides.Set(v.name, v.want.Text())
 		}
 	}
-	if len(overrides.Encode()) > maxVariable/2 { // the names alone still protect the command's values
+	if len(overrides.Encode()) > values.MaxVariable/2 { // the names alone still protect the command's values
 		for key := range overrides {
 			overrides.Set(key, "")
 		}

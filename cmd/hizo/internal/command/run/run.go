@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strconv"
+	"strings"
 	"syscall"
 	"time"
 
@@ -29,8 +30,8 @@ import (
 type Cmd struct {
 	Env           []string     `group:"variables" short:"e" sep:"none" placeholder:"NAME=hizo://VAULT/PATH#FIELD" help:"Set a variable to a field of a secret. Also accepts a lease (hizo-lease://VAULT/ROLE#username), an upstream (hizo-connect://VAULT/NAME), an encrypted variable (hizo:v1:…), or a template with references in braces."`
 	EnvFile       []string     `group:"variables" type:"path" sep:"none" placeholder:"FILE" help:"Set the variables in this .env file, resolving references and encrypted variables. Files override the pipeline, later files override earlier ones, and --env overrides all files."`
-	Pipeline      pipelineFlag `group:"variables" xor:"pipeline" placeholder:"VAULT/NAME" help:"Set all variables of this pipeline. Users need permission from \"hizo pipeline allow\". Workloads can omit the name. They get their pipeline by default unless you pass --env, --env-file, --secret-file or --secret-fd."`
-	NoPipeline    bool         `group:"variables" xor:"pipeline" help:"Do not set the variables of the workload's pipeline."`
+	Pipeline      pipelineFlag `group:"variables" placeholder:"VAULT/NAME" help:"Set all variables of this pipeline. Users need permission from \"hizo pipeline allow\". Workloads can omit the name. They get their pipeline by default unless you pass --env, --env-file, --secret-file or --secret-fd."`
+	NoPipeline    bool         `group:"variables" help:"Do not set the pipeline's variables. References still use its grants."`
 	Pristine      bool         `group:"variables" help:"Do not pass the current environment to the command."`
 	AllowReserved bool         `group:"variables" help:"Allow setting PATH, HOME, LD_*, LC_* and other variables that control which code runs."`
 
@@ -104,7 +105,7 @@ func (c *Cmd) Run(s *cli.Session) (err error) {
 	if c.Untrusted && exposed != nil {
 		return fmt.Errorf("--untrusted: %w: use `hizo agent` under a user of its own, or log in from a pipe as a user without privileges", exposed)
 	}
-	c.RejectCopies = c.Untrusted
+	c.RejectCopies, c.EnvFileText = c.Untrusted, strings.Join(job.files.texts, "\n")
 	launch.SweepFiles(s, c.SecretDir)
 	source, err := c.newSource(s, job.wants)
 	if err != nil {
@@ -138,7 +139,7 @@ func (c *Cmd) Run(s *cli.Session) (err error) {
 		return err
 	}
 	job.warnOfReferences(set, s.Note)
-	c.warnOfDotenv(s.Note)
+	job.files.warn(s.Note)
 	values.WarnOfProxies(job.getenv, set, s.Note)
 	if b.Active() && exposed != nil {
 		s.Note("hizo: this guards against accidents, not against hostile code (see --untrusted): %v", exposed)
@@ -248,7 +249,7 @@ func (c *Cmd) newJob(argv []string) (*runJob, error) {
 		return nil, err
 	}
 	if !c.Pristine {
-		job.files.inherited = job.inherited
+		job.files.inherited = values.Expandable(job.inherited, c.GitLab) // even with --keep-identity
 	}
 	vars, err := c.variables(os.Environ(), &job.files)
 	if err != nil {
@@ -271,7 +272,7 @@ func (c *Cmd) newJob(argv []string) (*runJob, error) {
 	}
 	job.wants.Pipeline = len(c.Env)+len(c.EnvFile)+len(c.SecretFile)+len(c.SecretFD) == 0
 	if c.Pipeline.given || c.NoPipeline {
-		job.wants.Pipeline = c.Pipeline.given
+		job.wants.Pipeline = !c.NoPipeline
 	}
 	return job, c.addTemplates(job)
 }
@@ -280,6 +281,10 @@ func (c *Cmd) newJob(argv []string) (*runJob, error) {
 // the cluster.
 func (c *Cmd) newSource(s *cli.Session, wants values.Job) (*values.Cluster, error) {
 	if wants.Empty() && len(c.IDToken) == 0 {
+		if c.Untrusted && c.hasLogin(s) { // the credential would stay in its pipe
+			return nil, errors.New("--untrusted: this run needs no value, so the job could read its unused login: " +
+				"pass --pipeline, or leave the login out")
+		}
 		if c.usesSocket() { // the command keeps the socket of an enclosing run
 			if err := runsocket.CheckCluster(s, loginAgain); err != nil {
 				return nil, err

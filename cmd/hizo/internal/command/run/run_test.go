@@ -7,9 +7,20 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/hizo/hizo/cmd/hizo/internal/cli"
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
 	"github.com/hizo/hizo/crypto/secret"
 )
+
+// A run without values does not log in, so the job would find the credential in its standard input.
+func TestUntrustedLeavesNoLoginUnread(t *testing.T) {
+	var c Cmd
+	c.Untrusted, c.LoginWorkload, c.SecretIDFile = true, "ml/w", "-"
+	_, err := c.newSource(&cli.Session{Flags: &cli.Globals{}}, values.Job{})
+	if !strings.Contains(fmt.Sprint(err), "--untrusted") {
+		t.Errorf("got %v", err)
+	}
+}
 
 func TestEnvironment(t *testing.T) {
 	set := func(value string) *values.Set {
@@ -38,7 +49,7 @@ func TestEnvironment(t *testing.T) {
 		t.Errorf("beside the pipeline's: got %q, %v, want %q", cmd.Env, err, want)
 	}
 	for what, value := range map[string]string{
-		"NUL": "hunter2\x00", "too large": strings.Repeat("hunter2", maxVariable/7+1),
+		"NUL": "hunter2\x00", "too large": strings.Repeat("hunter2", values.MaxVariable/7+1),
 	} {
 		_, err := job.Command(set(value))
 		if err == nil || strings.Contains(err.Error(), "hunter2") || !strings.Contains(err.Error(), "--secret-file") {

@@ -4,8 +4,6 @@ import (
 	"context"
 	"crypto/rand"
 	"os"
-	"slices"
-	"strings"
 
 	"github.com/hizo/hizo/cmd/hizo/internal/cli"
 	"github.com/hizo/hizo/cmd/hizo/internal/runsocket"
@@ -43,7 +41,7 @@ func (c *Cmd) openSocket(s *cli.Session, job *runJob, source *values.Cluster) *j
 	if c.hasLogin(s) {
 		job.inherit(cli.NoSavedLoginVariable, rand.Text())
 		job.inherit(runsocket.Variable, "") // an inherited agent has another identity
-		job.inherit(overridesVariable, "")
+		job.inherit(runsocket.OverridesVariable, "")
 	} else {
 		job.inherit(cli.NoSavedLoginVariable, os.Getenv(cli.NoSavedLoginVariable))
 	}
@@ -59,7 +57,7 @@ func (c *Cmd) openSocket(s *cli.Session, job *runJob, source *values.Cluster) *j
 			k.fail(nil)
 		}
 	default:
-		job.inherit(overridesVariable, "")
+		job.inherit(runsocket.OverridesVariable, "")
 		var err error
 		if k.socket, err = runsocket.Listen(); err == nil {
 			err = k.describeCluster()
@@ -78,7 +76,7 @@ func (c *Cmd) openSocket(s *cli.Session, job *runJob, source *values.Cluster) *j
 // socket that forwards to it, so that this run sees the values.
 func (k *jobSocket) join(path string) {
 	k.job.inherit(runsocket.Variable, path)
-	k.job.inherit(overridesVariable, k.job.overrides())
+	k.job.inherit(runsocket.OverridesVariable, k.job.overrides())
 	cluster, running := runsocket.EnclosingCluster()
 	if !running || k.job.tracker == nil {
 		return
@@ -101,7 +99,7 @@ func (k *jobSocket) fail(err error) {
 	k.job.inherit(cli.NoSavedLoginVariable, rand.Text())
 	if runsocket.Enclosing() != "" { // that run may have another identity
 		k.job.inherit(runsocket.Variable, "")
-		k.job.inherit(overridesVariable, "")
+		k.job.inherit(runsocket.OverridesVariable, "")
 	}
 }
 
@@ -111,7 +109,7 @@ func (k *jobSocket) scope() runsocket.Scope {
 	whole := job.wants.Pipeline || k.session.Pipeline != "" && !k.cmd.NoPipeline || k.cmd.KeepIdentity
 	scope := runsocket.Scope{Job: job.wants, Pipeline: whole}
 	for _, w := range job.wants.Wants {
-		if !slices.ContainsFunc(job.vars, func(v variable) bool { return v.name == w.Name }) {
+		if !job.vars.has(w.Name) {
 			scope.Hidden = append(scope.Hidden, w.Name)
 		}
 	}
@@ -193,9 +191,8 @@ func (k *jobSocket) close() {
 // inherit sets a variable that the command gets even with --pristine, unless the job sets it. An
 // empty value removes an inherited variable.
 func (j *runJob) inherit(key, value string) {
-	isKey := func(entry string) bool { return strings.HasPrefix(entry, key+"=") }
-	j.inherited, j.added = slices.DeleteFunc(slices.Clone(j.inherited), isKey), slices.DeleteFunc(j.added, isKey)
-	if value != "" && !slices.ContainsFunc(j.vars, func(v variable) bool { return v.name == key }) {
-		j.added = append(j.added, key+"="+value)
+	if j.vars.has(key) {
+		value = ""
 	}
+	j.inherited, j.added = values.Setenv(j.inherited, key, ""), values.Setenv(j.added, key, value)
 }

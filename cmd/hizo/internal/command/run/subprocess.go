@@ -3,7 +3,6 @@ package run
 import (
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"time"
 )
@@ -39,18 +38,4 @@ func leftovers() (left []string) {
 		}
 	}
 	return left
-}
-
-// warnOfDotenv warns if a file named .env holds references or encrypted variables. Some programs
-// load that file over their environment, and then use its text as the values.
-func (c *Cmd) warnOfDotenv(note func(format string, args ...any)) {
-	if slices.ContainsFunc(c.EnvFile, func(path string) bool {
-		if st, err := os.Stat(path); err != nil || !st.Mode().IsRegular() || filepath.Base(path) != ".env" {
-			return false
-		}
-		text, _ := os.ReadFile(path)
-		return strings.Contains(string(text), "hizo:")
-	}) {
-		note("warning: Dagster and load_dotenv(override=True) replace the values with the references in .env: rename the file, for example to hizo.env")
-	}
 }

@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"runtime"
-	"slices"
 	"strings"
 
 	"github.com/hizo/hizo/api/name"
@@ -67,14 +66,8 @@ func (c *Cmd) checkWindowsNames(job *runJob, fetched []values.Value) error {
 			return fmt.Errorf("%s and %s are the same variable on Windows: rename one of them", other, n)
 		}
 		spelled[upper] = n
-		if name.ReservedVariable(n) || c.AllowReserved {
-			// This name is reserved on every OS, not just on Windows. An earlier check would have
-			// rejected it, so the user must have allowed it explicitly.
-			continue
-		}
-		if name.ReservedVariable(upper) || slices.Contains([]string{
-			"PATHEXT", "COMSPEC", "SYSTEMROOT", "WINDIR", "PSMODULEPATH", "USERPROFILE",
-		}, upper) {
+		// A name that is reserved as it is spelled has passed an earlier check, so it was allowed.
+		if !c.AllowReserved && !name.ReservedVariable(n) && name.ReservedVariable(upper) {
 			return fmt.Errorf("on Windows the variable %s controls which code runs: use another name, or allow it with --allow-reserved", n)
 		}
 	}

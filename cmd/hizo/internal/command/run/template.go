@@ -15,7 +15,6 @@ import (
 	"strings"
 
 	"github.com/hizo/hizo/api/dotenv"
-	"github.com/hizo/hizo/api/name"
 	"github.com/hizo/hizo/api/varfile"
 	"github.com/hizo/hizo/cmd/hizo/internal/cli"
 	"github.com/hizo/hizo/cmd/hizo/internal/configfile"
@@ -40,10 +39,10 @@ type templates struct {
 	files map[string]*configfile.File // by absolute path
 	uses  []configfile.Use            // of all files
 	names map[string]string           // name in the values.Set, by reference or ciphertext
-	other []string                    // files of unknown formats in a directory, which have references
 	own   map[string]bool             // names in the values.Set that are not variables of the command
 
-	written map[string]os.FileInfo // the copies as update left them, by the original's absolute path
+	warnings []string               // about references that are not resolved
+	written  map[string]os.FileInfo // the copies as update left them, by the original's absolute path
 
 	format configfile.Format // from --template-format
 	hydra  bool              // whether the command has one of hydraDirFlags
@@ -71,14 +70,13 @@ func (c *Cmd) addTemplates(job *runJob) error {
 		t.hydraSaves = t.hydraSaves && !strings.HasSuffix(flag, "hydra.output_subdir")
 	}
 	taken := func(key string) bool {
-		return slices.ContainsFunc(job.vars, func(v variable) bool { return v.name == key }) ||
-			slices.ContainsFunc(t.given, func(g template) bool { return g.variable == key })
+		return job.vars.has(key) || slices.ContainsFunc(t.given, func(g template) bool { return g.variable == key })
 	}
 	for _, flag := range c.Template {
 		g := template{path: flag}
 		if variable, path, ok := strings.Cut(flag, "="); ok && dotenv.ValidName(variable) {
-			if !c.AllowReserved && name.ReservedVariable(variable) {
-				return errReserved(variable)
+			if err := c.checkReserved(variable); err != nil {
+				return err
 			}
 			if taken(variable) {
 				return fmt.Errorf("--template: the variable %s is set twice: use another name", variable)
@@ -132,7 +130,8 @@ func (t *templates) readDir(path, abs string, parents []os.FileInfo) error {
 		} else if info.Mode().IsRegular() && filepath.Ext(path) != ".md" {
 			content, _ := cli.ReadFile(path, varfile.MaxFile) // a file that is too large is not configuration
 			if bytes.Contains(content, []byte("hizo://")) || bytes.Contains(content, []byte("hizo:v1:")) {
-				t.other = append(t.other, path)
+				t.warnings = append(t.warnings,
+					"the references in "+path+" are not resolved, because it is not a YAML, JSON, TOML or INI file")
 			}
 		}
 		if err != nil {
@@ -149,6 +148,7 @@ func (t *templates) readFile(path, abs string, named bool) error {
 		return fmt.Errorf("--template: %w", err)
 	}
 	text, format := string(content), configfile.FormatOf(path)
+	t.warnings = append(t.warnings, mistypedReferences(path, text)...)
 	t.hydraSaves = t.hydraSaves && !strings.Contains(text, "output_subdir")
 	if format == configfile.YAML && t.hydra {
 		format = configfile.OmegaConf
@@ -256,8 +256,8 @@ func (j *runJob) placeTemplates(note func(format string, args ...any)) error {
 			note("warning: no argument names %s, so the command may read the original: pass its path (for Hydra, --config-path DIR), or use --template NAME=%[1]s and read the path from $NAME", g.path)
 		}
 	}
-	for _, path := range t.other {
-		note("warning: the references in %s are not resolved, because it is not a YAML, JSON, TOML or INI file", path)
+	for _, warning := range t.warnings {
+		note("warning: %s", warning)
 	}
 	if len(passed) > 0 && t.hydra && t.hydraSaves {
 		note("warning: Hydra saves its configuration, with the secrets, in .hydra/config.yaml: pass hydra.output_subdir=null")

@@ -105,10 +105,9 @@ func (m *tracker) addSet(set *values.Set, t *templates) {
 }
 
 // addLiterals adds the literal values of env files that look like credentials.
-func (m *tracker) addLiterals(vars []variable, environ []string) {
+func (m *tracker) addLiterals(vars variables, environ []string) {
 	for key, value := range dotenv.Environ(environ) {
-		literal := func(v variable) bool { return v.name == key && v.assignment > 0 && v.want == nil }
-		if slices.ContainsFunc(vars, literal) {
+		if vars.get(key).isLiteral() {
 			m.masks.Put("literal "+key, mask.Credentials(key, value)...)
 		}
 	}
@@ -120,20 +119,17 @@ func (j *runJob) withPythonMask(environ []string, set *values.Set) []string {
 	names := strings.Fields(os.Getenv("HIZO_MASK_VARIABLES"))
 	for key, value := range dotenv.Environ(environ) {
 		v, injected := set.Get(key)
-		literal := func(v variable) bool { return v.name == key && v.assignment > 0 && v.want == nil }
 		if injected && !v.Brokered && string(v.Bytes.Reveal()) == value && !mask.IsSetting(key, []byte(value)) ||
-			slices.ContainsFunc(j.vars, literal) && len(mask.Credentials(key, value)) > 0 {
+			j.vars.get(key).isLiteral() && len(mask.Credentials(key, value)) > 0 {
 			names = append(names, key)
 		}
 	}
 	slices.Sort(names)
-	environ = slices.DeleteFunc(environ, func(entry string) bool {
-		return strings.HasPrefix(entry, "HIZO_MASK=") || strings.HasPrefix(entry, "HIZO_MASK_VARIABLES=")
-	})
-	if list := strings.Join(slices.Compact(names), " "); list != "" && len(list) < maxVariable/2 {
-		environ = append(environ, "HIZO_MASK_VARIABLES="+list)
+	list := strings.Join(slices.Compact(names), " ")
+	if len(list) >= values.MaxVariable/2 {
+		list = ""
 	}
-	return append(environ, "HIZO_MASK=1")
+	return values.Setenv(values.Setenv(environ, "HIZO_MASK_VARIABLES", list), "HIZO_MASK", "1")
 }
 
 // addIDToken adds a token to the recent ones of a variable, and returns them. A token is renewed

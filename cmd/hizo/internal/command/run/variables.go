@@ -6,9 +6,8 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/alecthomas/kong"
-
 	"github.com/hizo/hizo/api/dotenv"
+	"github.com/hizo/hizo/api/encryptedvar"
 	"github.com/hizo/hizo/api/name"
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
 )
@@ -33,28 +32,49 @@ type variable struct {
 	text       string // the assignment's value from which `want` was parsed
 }
 
+// isLiteral reports whether an env file sets the variable to a value that is not from the cluster.
+func (v variable) isLiteral() bool { return v.assignment > 0 && v.want == nil }
+
+// variables holds at most one variable of each name.
+type variables []variable
+
+// get returns the variable with this name, or the zero value.
+func (all variables) get(name string) variable {
+	if i := slices.IndexFunc(all, func(v variable) bool { return v.name == name }); i >= 0 {
+		return all[i]
+	}
+	return variable{}
+}
+
+func (all variables) has(name string) bool { return all.get(name).name != "" }
+
+// checkReserved returns an error if a variable needs --allow-reserved, and that flag is not set.
+func (c *Cmd) checkReserved(variable string) error {
+	if !c.AllowReserved && name.ReservedVariable(variable) {
+		return fmt.Errorf("the variable %s controls which code runs: use another name, or allow it with --allow-reserved",
+			variable)
+	}
+	return nil
+}
+
 // variables collects the command's variables from the environment, files and flags, in increasing
 // order of precedence.
-func (c *Cmd) variables(environ []string, files *envFiles) ([]variable, error) {
-	var out []variable
+func (c *Cmd) variables(environ []string, files *envFiles) (out variables, _ error) {
 	set := func(v variable) {
-		out = slices.DeleteFunc(out, func(old variable) bool { return old.name == v.name })
-		out = append(out, v)
+		out = append(slices.DeleteFunc(out, func(old variable) bool { return old.name == v.name }), v)
 	}
-	if !c.Pristine {
-		vars, err := fromEnvironment(environ)
-		if err != nil {
-			return nil, err
-		}
-		for _, v := range vars {
-			set(v)
-		}
+	if c.Pristine {
+		environ = nil
 	}
-	vars, err := files.variables()
+	encrypted, err := fromEnvironment(environ)
 	if err != nil {
 		return nil, err
 	}
-	for _, v := range vars {
+	assigned, err := files.variables()
+	if err != nil {
+		return nil, err
+	}
+	for _, v := range slices.Concat(encrypted, assigned) {
 		set(v)
 	}
 	for as, flags := range [][]string{asVariable: c.Env, asFile: c.SecretFile, asDescriptor: c.SecretFD} {
@@ -68,16 +88,11 @@ func (c *Cmd) variables(environ []string, files *envFiles) ([]variable, error) {
 		}
 	}
 	for _, v := range out {
-		if !c.AllowReserved && name.ReservedVariable(v.name) {
-			return nil, errReserved(v.name)
+		if err := c.checkReserved(v.name); err != nil {
+			return nil, err
 		}
 	}
 	return out, nil
-}
-
-func errReserved(variable string) error {
-	return fmt.Errorf("the variable %s controls which code runs: use another name, or allow it with --allow-reserved",
-		variable)
 }
 
 // fromEnvironment returns the encrypted variables that are set in the environment. It ignores
@@ -86,7 +101,7 @@ func fromEnvironment(environ []string) ([]variable, error) {
 	var out []variable
 	for _, entry := range environ {
 		key, text, _ := strings.Cut(entry, "=")
-		if !values.IsEncrypted(text) || !dotenv.ValidName(key) {
+		if !encryptedvar.Is(text) || !dotenv.ValidName(key) {
 			continue
 		}
 		want, err := values.ParseWant(key, text)
@@ -119,24 +134,4 @@ func fromFlag(flag string) (variable, error) {
 		return variable{}, fmt.Errorf("%s: %w", key, err)
 	}
 	return variable{name: key, want: &want}, nil
-}
-
-// pipelineFlag is the --pipeline flag, whose VAULT/NAME value is optional.
-type pipelineFlag struct {
-	given bool
-	name  string
-}
-
-// Decode implements kong.MapperValue.
-func (f *pipelineFlag) Decode(ctx *kong.DecodeContext) error {
-	f.given = true
-	if next := ctx.Scan.Peek(); next.IsEOL() ||
-		next.Type != kong.FlagValueToken && strings.HasPrefix(next.String(), "-") {
-		return nil
-	}
-	f.name = ctx.Scan.Pop().String()
-	if _, err := name.ParsePipeline(f.name); err != nil {
-		return fmt.Errorf("%w (put the command after --)", err)
-	}
-	return nil
 }

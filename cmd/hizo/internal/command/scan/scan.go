@@ -17,7 +17,7 @@ import (
 type Cmd struct {
 	Paths    []string          `arg:"" optional:"" name:"path" help:"Files and directories, or - for standard input (default: the working directory). With --staged or --history, the repository."`
 	Pipeline *cli.PipelineName `xor:"values" placeholder:"VAULT/NAME" help:"Search for the values of this pipeline, which you must be allowed to run (default: the project's, or that of the enclosing run)."`
-	Vault    *cli.VaultPrefix  `xor:"values" placeholder:"VAULT[/PREFIX]" help:"Search for all versions of the secrets in this vault, except deleted ones. Needs the SecurityEngineer role, and is audited as a reveal of each version."`
+	Vault    *cli.VaultPrefix  `xor:"values" placeholder:"VAULT[/PREFIX]" help:"Search for all versions of the secrets in this vault, including deleted ones. Needs the SecurityEngineer role, and is audited as a reveal of each version."`
 	Staged   bool              `xor:"git" help:"Search the files that are staged for the next git commit."`
 	History  bool              `xor:"git" help:"Search all commits of the git repository."`
 	SARIF    string            `name:"sarif" placeholder:"FILE" help:"Also write the report to this file as SARIF. With -, print SARIF instead of the table."`
@@ -105,7 +105,10 @@ func (c *Cmd) show(s *cli.Session, report *leaks.Report) (err error) {
 		_, err = s.Stdout.Write(sarif)
 		return err
 	}
-	err = os.WriteFile(c.SARIF, sarif, 0o644)
+	err = cli.WriteOver(c.SARIF, sarif, 0o644)
+	if e, ok := errors.AsType[*os.LinkError](err); ok {
+		err = &fs.PathError{Err: e.Err}
+	}
 	if e, ok := errors.AsType[*fs.PathError](err); ok { // the path may contain a value
 		return fmt.Errorf("write the --sarif file: %w", e.Err)
 	}

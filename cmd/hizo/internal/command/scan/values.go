@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/hizo/hizo/api/client"
@@ -67,21 +68,34 @@ func (c *Cmd) addPipeline(s *cli.Session, known *leaks.Known) (err error) {
 	return nil
 }
 
-// addEnclosingRun adds the variables that the socket of the enclosing `hizo run` serves.
+// addEnclosingRun adds the values of the enclosing `hizo run`, including those in its files.
 func addEnclosingRun(s *cli.Session, known *leaks.Known, socket string) error {
 	if err := runsocket.CheckCluster(s, "pass --token-file"); err != nil {
 		return err
 	}
-	req := sockapi.Request{Inherit: true}
+	req := sockapi.Request{Inherit: true, Files: true}
 	if s.Pipeline != "" {
 		req.Pipeline = &s.Pipeline
 	}
-	set, err := runsocket.Resolve(s.Ctx, socket, req)
-	if err != nil {
-		return err
+	// Ask separately for the variables of nested runs, or they would replace those of the same name.
+	requests := []sockapi.Request{req}
+	var nested sockapi.Request
+	for key, texts := range runsocket.Overrides() {
+		if texts[0] != "" {
+			nested.Variables = append(nested.Variables, sockapi.Variable{Name: key, Text: texts[0]})
+		}
 	}
-	defer set.Wipe()
-	known.AddVariables(leaks.Current, set.Values...)
+	if len(nested.Variables) > 0 {
+		requests = append(requests, nested)
+	}
+	for _, req := range requests {
+		set, err := runsocket.Resolve(s.Ctx, socket, req)
+		if err != nil {
+			return err
+		}
+		known.AddVariables(leaks.Current, set.Values...)
+		set.Wipe()
+	}
 	return nil
 }
 
@@ -171,16 +185,7 @@ func rotationLookup(s *cli.Session) func(leaks.Source) (yes, known bool) {
 			}
 			failed = !known
 		}
-		switch options := r.GetOptions(); r.GetTarget() {
-		case "":
-			return false, known
-		case "generated":
-			return source.Field == cmp.Or(options["field"], "value"), true
-		case "webhook", "command": // these can replace any field
-			return true, true
-		default:
-			return source.Field == cmp.Or(options["password_field"], "password") ||
-				source.Field == cmp.Or(options["username_field"], "username"), true
-		}
+		fields := hizov1.RotatedFields(r.GetTarget(), r.GetOptions())
+		return r.GetTarget() != "" && slices.Contains(fields, source.Field), known
 	}
 }

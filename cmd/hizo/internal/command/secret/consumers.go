@@ -16,48 +16,24 @@ type consumersCmd struct {
 }
 
 func (c *consumersCmd) Run(s *cli.Session, cl *client.Client) error {
-	path := c.Under.Prefix
-	vaults := []string{c.Under.Vault}
-	if c.Under.Text == "" {
-		l, err := cl.Vaults().ListVaults(s.Ctx, &hizov1.ListVaultsRequest{})
-		if err != nil {
-			return err
-		}
-		vaults = nil
-		for _, v := range l.GetVaults() {
-			vaults = append(vaults, v.GetName())
-		}
-	}
-	found, denied := &hizov1.ListConsumersResponse{}, 0
-	for _, vault := range vaults {
+	path, found := c.Under.Prefix, &hizov1.ListConsumersResponse{}
+	if err := eachVault(s, cl, c.Under.Vault, func(vault string) error {
 		request := &hizov1.ListConsumersRequest{
 			Vault: vault, Path: path, Prefix: path == "" || strings.HasSuffix(path, "/"),
 		}
 		for {
 			page, err := cl.Watches().ListConsumers(s.Ctx, request)
-			if c.Under.Text == "" && client.IsReason(err, hizov1.ReasonPermissionDenied) {
-				s.Note("the vault %s is left out: %v", vault, err)
-				denied++
-				break
-			}
-			if c.Under.Text == "" && vaultWasDeleted(err) {
-				break
-			}
-			if err != nil {
-				return err
-			}
 			for _, k := range page.GetConsumers() {
 				if !c.Old || consumerState(k) == "old" {
 					found.Consumers = append(found.Consumers, k)
 				}
 			}
 			if request.After = page.GetNext(); request.After == "" {
-				break
+				return err
 			}
 		}
-	}
-	if denied > 0 && denied == len(vaults) {
-		return &cli.ExitError{Code: cli.ExitRejected}
+	}); err != nil {
+		return err
 	}
 	t := cli.Table{Head: []string{"SECRET", "VERSION", "CURRENT", "STATE", "PRINCIPAL", "CONSUMER", "SINCE", "SEEN"}}
 	if slices.ContainsFunc(found.GetConsumers(), func(k *hizov1.ListConsumersResponse_Consumer) bool {

@@ -13,7 +13,6 @@ import (
 
 type diffCmd struct {
 	Secrets []string `arg:"" sep:"none" name:"vault/path" help:"Up to 8 secrets to compare, each with an optional @VERSION. For a single secret, the current version is compared with the previous or specified version."`
-	Names   bool     `help:"Compare only the field names, which requires no reveal permission."`
 	Check   bool     `help:"Exit with code 1 if any compared secret lacks a field that another has."`
 }
 
@@ -22,7 +21,7 @@ func (c *diffCmd) Run(s *cli.Session, cl *client.Client) error {
 	if err != nil {
 		return err
 	}
-	req := &hizov1.FieldsRequest{Refs: refs, Compare: !c.Names}
+	req := &hizov1.FieldsRequest{Refs: refs, Compare: true}
 	got, err := cl.Secrets().Fields(s.Ctx, req)
 	if req.GetCompare() && client.IsReason(err, hizov1.ReasonPermissionDenied) {
 		s.Note("comparing values requires the reveal permission, so only names are compared")

@@ -1,7 +1,6 @@
 package secret
 
 import (
-	"bufio"
 	"cmp"
 	"errors"
 	"fmt"
@@ -122,14 +121,13 @@ func (c *editCmd) prompt(s *cli.Session, cl *client.Client) error {
 		return err
 	}
 	s.Note("%s has the fields %s", c.Secret, strings.Join(names, " "))
-	fmt.Fprint(s.Stderr, "Fields to set, and -FIELD for those to remove: ")
-	line, err := s.Interruptible(func() ([]byte, error) { return bufio.NewReader(s.Stdin).ReadBytes('\n') })
+	line, err := s.ReadLine("Fields to set, and -FIELD for those to remove:")
 	if err != nil {
 		return err
 	}
 	req := &hizov1.UpdateRequest{Vault: c.Secret.Vault, Path: c.Secret.Path, Cas: &version}
 	var set []string
-	for word := range strings.FieldsSeq(string(line)) {
+	for word := range strings.FieldsSeq(line) {
 		if field, ok := strings.CutPrefix(word, "-"); ok {
 			req.Unset = append(req.Unset, field)
 		} else {

@@ -2,7 +2,6 @@ package secret
 
 import (
 	"errors"
-	"fmt"
 	"maps"
 	"strings"
 
@@ -25,6 +24,9 @@ type exportCmd struct {
 func (c *exportCmd) Run(s *cli.Session, cl *client.Client) error {
 	vault, path, _ := strings.Cut(c.Where, "/")
 	several := path == "" || strings.HasSuffix(path, "/")
+	if vault == "" && path != "" {
+		return errors.New("the path names no vault: write VAULT/PATH")
+	}
 	if several && c.Dotenv {
 		return errors.New("a .env file holds one secret: name it as VAULT/PATH")
 	}
@@ -106,26 +108,16 @@ func (c *exportCmd) text(s *cli.Session, secrets map[string]secretfile.Secret) (
 // secretsBelow returns the VAULT/PATH names of the secrets whose paths begin with prefix. An empty
 // vault name selects all vaults that the caller is allowed to list.
 func secretsBelow(s *cli.Session, cl *client.Client, vault, prefix string) (names []string, err error) {
-	if vault == "" && prefix == "" {
-		all, err := cl.Vaults().ListVaults(s.Ctx, &hizov1.ListVaultsRequest{})
-		for _, v := range all.GetVaults() {
-			more, err := secretsBelow(s, cl, v.GetName(), "")
-			if client.IsReason(err, hizov1.ReasonPermissionDenied) {
-				s.Note("the vault %s is left out: %v", v.GetName(), err)
-			} else if err != nil && !vaultWasDeleted(err) {
-				return nil, err
+	err = eachVault(s, cl, vault, func(vault string) error {
+		for req := (&hizov1.ListSecretsRequest{Vault: vault, Prefix: prefix}); ; {
+			page, err := cl.Secrets().List(s.Ctx, req)
+			for _, item := range page.GetItems() {
+				names, req.After = append(names, vault+"/"+item.GetPath()), item.GetPath()
 			}
-			names = append(names, more...)
+			if !page.GetMore() {
+				return err
+			}
 		}
-		return names, err
-	}
-	for req := (&hizov1.ListSecretsRequest{Vault: vault, Prefix: prefix}); ; {
-		page, err := cl.Secrets().List(s.Ctx, req)
-		for _, item := range page.GetItems() {
-			names, req.After = append(names, fmt.Sprintf("%s/%s", vault, item.GetPath())), item.GetPath()
-		}
-		if !page.GetMore() {
-			return names, err
-		}
-	}
+	})
+	return names, err
 }

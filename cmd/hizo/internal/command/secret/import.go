@@ -55,6 +55,9 @@ type importPlan struct {
 	caller *hizov1.WhoAmIResponse // set by isEngineer
 	urls   map[string]splitURL    // the split URLs, by field
 	keep   bool                   // if true, no stored value may change
+	inFile []string               // fields that the file has or refers to, but that are not stored again
+	// reserved lists the variables of a rewritten file that `hizo run` sets only with --allow-reserved.
+	reserved []string
 }
 
 // isEngineer reports whether the caller has the SecurityEngineer role in a vault. Other callers,
@@ -70,17 +73,21 @@ func (p *importPlan) isEngineer(vault string) (_ bool, err error) {
 }
 
 func (c *importCmd) Run(s *cli.Session, cl *client.Client) error {
-	if c.SplitURLs && (c.From == "vault" || c.NoPipeline) {
+	_, missing := os.Stat(c.File)
+	switch {
+	case c.SplitURLs && (c.From == "vault" || c.NoPipeline):
 		return errSplitNeedsPipeline
-	}
-	if c.Rewrite && (c.From == "vault" || c.File != "" && !isRegular(c.File)) {
-		return errRewriteNeedsDotenv
-	}
-	if c.From == "vault" {
+	case c.From == "vault" && !c.Rewrite:
 		return c.fromVault(s, cl)
-	}
-	if c.File == "" {
+	case c.From == "vault":
+		return errRewriteNeedsDotenv
+	case c.File == "":
 		return errors.New("name a secret and a file, as in `hizo secret import ml/app .env`, or pass --from vault")
+	case missing != nil && c.File != "-" && (isRegular(c.Where) || c.Where == "-"):
+		return fmt.Errorf("the secret comes first: `hizo secret import %s %s`",
+			name.ShellWord(c.File), name.ShellWord(c.Where))
+	case c.Rewrite && !isRegular(c.File):
+		return errRewriteNeedsDotenv
 	}
 	text, err := c.read(s)
 	if err != nil {
@@ -102,6 +109,18 @@ func (c *importCmd) Run(s *cli.Session, cl *client.Client) error {
 	}
 	plan := &importPlan{s: s, cl: cl, vaults: map[string]bool{}, urls: map[string]splitURL{}}
 	plan.keep = c.Rewrite && !c.Replace
+	for _, ref := range file.References {
+		if ref.Resource.String() == c.destination() {
+			plan.inFile = append(plan.inFile, ref.Field)
+		}
+	}
+	for _, field := range file.Secrets[""].Names() {
+		if c.Rewrite && name.ReservedVariable(strings.ToUpper(field)) { // no pipeline would get it
+			s.Note("warning: %s keeps its value in the file, and is not stored, because it controls which code runs", field)
+			plan.inFile = append(plan.inFile, field)
+			delete(file.Secrets[""].Fields, field)
+		}
+	}
 	defer func() {
 		for _, u := range plan.urls {
 			wipeFields(u.content.Fields)
@@ -112,8 +131,7 @@ func (c *importCmd) Run(s *cli.Session, cl *client.Client) error {
 		content := file.Secrets[path]
 		defer wipeFields(content.Fields)
 		var secret cli.SecretName
-		if err := secret.UnmarshalText([]byte(strings.Trim(strings.TrimSuffix(c.Where, "/")+"/"+path,
-			"/"))); err != nil {
+		if err := secret.UnmarshalText([]byte(strings.Trim(c.destination()+"/"+path, "/"))); err != nil {
 			return err
 		}
 		if planned[secret.String()] {
@@ -132,9 +150,12 @@ func (c *importCmd) Run(s *cli.Session, cl *client.Client) error {
 	if err := plan.run(c.DryRun); err != nil || c.DryRun || !isRegular(c.File) {
 		return err
 	}
-	c.notePlaintext(s, file.Format, traces)
+	c.noteNextStep(plan, file.Format, single)
+	c.noteHistory(s, traces)
 	return nil
 }
+
+func (c *importCmd) destination() string { return strings.Trim(c.Where, "/") }
 
 // planSecret adds the steps that store one secret and, if grant is true, add it to the pipeline.
 func (c *importCmd) planSecret(plan *importPlan, secret cli.SecretName, content secretfile.Secret, grant bool) error {
@@ -175,6 +196,9 @@ func (c *importCmd) planSecret(plan *importPlan, secret cli.SecretName, content 
 				secret, field)
 		}
 	}
+	if len(content.Fields)+len(composed) == 0 { // the file was imported before
+		return nil
+	}
 	return plan.planVariables(c.Pipeline, named, secret, content, composed, before)
 }
 
@@ -182,17 +206,24 @@ func (c *importCmd) read(s *cli.Session) ([]byte, error) {
 	if c.File == "-" {
 		return s.ReadStdin()
 	}
+	if isRegular(c.File) { // not the pipe of a process substitution
+		if _, err := cli.ResolveLinks(c.File); err != nil {
+			return nil, err
+		}
+	}
 	return cli.ReadFile(c.File, maxImport)
 }
 
 // importEnv returns the environment that ${NAME} expands. It lacks Hizo's credentials. Otherwise an
 // imported file could copy the user's credentials into a secret that others can read.
 func importEnv() map[string]string {
-	return dotenv.Environ(values.WithoutCredentials(os.Environ(), false))
+	return dotenv.Environ(values.Expandable(os.Environ()))
 }
 
 func (c *importCmd) parse(s *cli.Session, text []byte) (*secretfile.File, error) {
-	file, err := secretfile.Source{Format: c.From, Path: c.File, Destination: c.Where, Env: importEnv()}.Parse(text)
+	file, err := secretfile.Source{
+		Format: c.From, Path: c.File, Destination: c.destination(), Env: importEnv(), SkipImported: true,
+	}.Parse(text)
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", c.File, err)
 	}
@@ -267,10 +298,15 @@ func (p *importPlan) planStore(secret cli.SecretName, content secretfile.Secret,
 		req.Cas = &version
 	}
 	var rows [][]string
+	changes := false
 	for _, field := range importplan.Fields(content.Names(), have, replace) {
-		if field.Action == importplan.Drop {
+		switch {
+		case field.Action == importplan.Set && p.keep, field.Action == importplan.Drop && slices.Contains(p.inFile, field.Name):
+			field.Action = importplan.Keep
+		case field.Action == importplan.Drop:
 			req.Unset = append(req.Unset, field.Name)
 		}
+		changes = changes || field.Action != importplan.Keep
 		note := ""
 		if value, given := content.Fields[field.Name]; given && len(value) == 0 {
 			note = "empty"
@@ -282,6 +318,9 @@ func (p *importPlan) planStore(secret cli.SecretName, content secretfile.Secret,
 			secret, secretfile.MaxFields)
 	}
 	p.steps = append(p.steps, importStep{rows, func() (err error) {
+		if !changes {
+			return nil
+		}
 		if version != 0 {
 			_, err = p.cl.Secrets().Update(p.s.Ctx, req)
 			return err

@@ -46,22 +46,22 @@ func (c *importCmd) planRewrite(p *importPlan, secret cli.SecretName, content se
 		}
 		seen[v.Name] = true
 		spelled := text[v.Start:v.End]
-		if len(bytes.Trim(spelled, `"'`)) == 0 && v.Value == "" {
+		if name.ReservedVariable(v.Name) || cli.OnWindows && name.ReservedVariable(strings.ToUpper(v.Name)) {
+			p.reserved = append(p.reserved, v.Name)
+		}
+		_, isStored := content.Fields[v.Name]
+		u, isURL := p.urls[v.Name]
+		if !isStored && !isURL || len(bytes.Trim(spelled, `"'`)) == 0 && v.Value == "" {
 			continue
 		}
 		if _, err := name.Variable(v.Name); err != nil {
 			return fmt.Errorf("line %d: %s is not a valid variable name: rename it", v.Line, v.Name)
-		}
-		if name.ReservedVariable(strings.ToUpper(v.Name)) { // planVariables does not grant it
-			p.s.Note("warning: %s keeps its value in the file, because it controls which code runs", v.Name)
-			continue
 		}
 		if v.Inherits {
 			return fmt.Errorf("line %d: %s depends on the environment, and a reference would always give its present "+
 				"value: remove the line during the import, or use single quotes if the $ is text", v.Line, v.Name)
 		}
 		reference := name.Scheme + secret.String() + "#" + v.Name
-		u, isURL := p.urls[v.Name]
 		if isURL {
 			reference = u.text
 		}
@@ -75,6 +75,9 @@ func (c *importCmd) planRewrite(p *importPlan, secret cli.SecretName, content se
 		rewritten, at = append(append(rewritten, text[at:v.Start]...), reference...), v.End
 	}
 	rewritten = append(rewritten, text[at:]...)
+	if bytes.Equal(rewritten, text) {
+		return nil
+	}
 	if err := p.checkRewritten(secret, content, old.Variables, rewritten); err != nil {
 		return err
 	}
@@ -136,6 +139,8 @@ func (p *importPlan) checkRewritten(
 	resolve := func(v dotenv.Variable) ([]byte, error) {
 		lookup := func(r *name.Reference) []byte { return stored[r.Vault+"/"+r.Path].Fields[r.Field] }
 		switch want, err := values.ParseWant(v.Name, v.Value); {
+		case slices.ContainsFunc(old, func(o dotenv.Variable) bool { return o.Name == v.Name && o.Value == v.Value }):
+			// The line is unchanged, and may be a reference from an earlier import.
 		case err == nil && want.Ref != nil:
 			return lookup(want.Ref), nil
 		case err == nil && want.Composed != nil:
@@ -193,7 +198,8 @@ func tracesOf(file *secretfile.File, text []byte) map[string][]string {
 	if file.Format == "env" {
 		parsed, _ := dotenv.Parse(string(text), importEnv(), nil)
 		for _, v := range parsed.Variables {
-			if spelled := string(text[v.Start:v.End]); strings.Trim(v.Literal, "\x00") != "" {
+			if spelled := string(text[v.Start:v.End]); strings.Trim(v.Literal, "\x00") != "" &&
+				!name.HasReference(v.Value) {
 				add(v.Name, spelled)
 				first, _, _ := strings.Cut(spelled, "\n")
 				traces[v.Name] = append(traces[v.Name], v.Name+"="+first)
@@ -203,20 +209,38 @@ func tracesOf(file *secretfile.File, text []byte) map[string][]string {
 	return traces
 }
 
-// notePlaintext says where the imported values remain in plaintext, and what to do next.
-func (c *importCmd) notePlaintext(s *cli.Session, format string, traces map[string][]string) {
+// noteNextStep says how to use the imported file, or that it still has the values.
+func (c *importCmd) noteNextStep(p *importPlan, format string, single bool) {
+	file, run := name.ShellWord(c.File), "hizo run"
+	if c.Pipeline.Name != "" {
+		run += " --pipeline " + c.Pipeline.String()
+	}
 	switch {
 	case c.Rewrite:
-		s.Note("start programs with `hizo run --env-file %s`, which resolves the references", c.File)
+		run += " --env-file " + file
+		if len(p.reserved) > 0 {
+			run += " --allow-reserved"
+			p.s.Note("--allow-reserved lets the file set %s", strings.Join(p.reserved, ", "))
+		}
+		p.s.Note("start programs with `%s -- COMMAND`, which resolves the references", run)
 		if filepath.Base(c.File) == ".env" {
-			s.Note("warning: tools that load .env over the environment, such as Dagster and " +
+			p.s.Note("warning: tools that load .env over the environment, such as Dagster and " +
 				"load_dotenv(override=True), get the references as text: for those, rename the file")
 		}
 	case format == "env":
-		s.Note("%s still has the values in plaintext: delete it, or import it with --rewrite", c.File)
+		p.s.Note("%s still has the values in plaintext: delete it, or import it with --rewrite", c.File)
+	case single && (format == "json" || format == "yaml"):
+		p.s.Note("%s still has the values in plaintext: delete it, or if a program reads it:", c.File)
+		p.s.Note("1. Store each nested credential in a field of its own: `hizo secret set %s FIELD`", c.destination())
+		p.s.Note("2. Replace each credential in the file by %s%s#FIELD", name.Scheme, c.destination())
+		p.s.Note("3. Pass the file as an argument: `%s --template %s -- COMMAND %[2]s`", run, file)
 	default:
-		s.Note("%s still has the values in plaintext: delete it", c.File)
+		p.s.Note("%s still has the values in plaintext: delete it", c.File)
 	}
+}
+
+// noteHistory warns if the git history of the imported file has the values.
+func (c *importCmd) noteHistory(s *cli.Session, traces map[string][]string) {
 	history, err := gitHistory(s.Ctx, c.File)
 	defer clear(history)
 	if err != nil {

@@ -42,6 +42,10 @@ type listCmd struct {
 // list appends the secrets of a vault to all, up to the limit. Without a vault argument, their paths
 // start with the vault's name.
 func (c *listCmd) list(s *cli.Session, cl *client.Client, vault string, all *hizov1.ListSecretsResponse) error {
+	if c.Limit > 0 && len(all.Items) >= c.Limit {
+		all.More = true
+		return nil
+	}
 	for after := ""; ; {
 		page, err := cl.Secrets().List(s.Ctx, &hizov1.ListSecretsRequest{
 			Vault: vault, Prefix: c.Where.Prefix, After: after, Limit: cli.PageSize(c.Limit, len(all.Items)),
@@ -62,35 +66,32 @@ func (c *listCmd) list(s *cli.Session, cl *client.Client, vault string, all *hiz
 	}
 }
 
-// vaultWasDeleted reports whether listing a vault that ListVaults returned has failed because the
-// vault was deleted in between. It was empty then, so a list over all vaults is complete without it.
-func vaultWasDeleted(err error) bool { return client.IsReason(err, hizov1.ReasonNotFound) }
-
-// listAll appends the secrets of all vaults that the caller can list.
-func (c *listCmd) listAll(s *cli.Session, cl *client.Client, all *hizov1.ListSecretsResponse) error {
-	vaults, err := cl.Vaults().ListVaults(s.Ctx, &hizov1.ListVaultsRequest{})
-	for _, v := range vaults.GetVaults() {
-		if c.Limit > 0 && len(all.Items) >= c.Limit {
-			all.More = true
-			break
-		}
-		if err := c.list(s, cl, v.GetName(), all); client.IsReason(err, hizov1.ReasonPermissionDenied) {
-			s.Note("warning: the vault %s is left out, because you cannot list all of it", v.GetName())
-		} else if err != nil && !vaultWasDeleted(err) {
+// eachVault calls `visit` for one vault, or for all of the caller's vaults if vault is empty. In that
+// case it skips those that the caller cannot read, and fails if it has skipped them all.
+func eachVault(s *cli.Session, cl *client.Client, vault string, visit func(vault string) error) error {
+	if vault != "" {
+		return visit(vault)
+	}
+	all, err := cl.Vaults().ListVaults(s.Ctx, &hizov1.ListVaultsRequest{})
+	denied := 0
+	for _, v := range all.GetVaults() {
+		switch err := visit(v.GetName()); {
+		case client.IsReason(err, hizov1.ReasonPermissionDenied):
+			s.Note("warning: the vault %s is left out: %v", v.GetName(), err)
+			if denied++; denied == len(all.GetVaults()) {
+				return &cli.ExitError{Code: cli.ExitRejected}
+			}
+		case client.IsReason(err, hizov1.ReasonNotFound): // it has just been deleted, so it was empty
+		case err != nil:
 			return err
 		}
 	}
 	return err
 }
 
-func (c *listCmd) Run(s *cli.Session, cl *client.Client) (err error) {
+func (c *listCmd) Run(s *cli.Session, cl *client.Client) error {
 	all := &hizov1.ListSecretsResponse{}
-	if c.Where.Vault == "" {
-		err = c.listAll(s, cl, all)
-	} else {
-		err = c.list(s, cl, c.Where.Vault, all)
-	}
-	if err != nil {
+	if err := eachVault(s, cl, c.Where.Vault, func(vault string) error { return c.list(s, cl, vault, all) }); err != nil {
 		return err
 	}
 	t := cli.Table{Head: []string{"PATH", "CURRENT", "UPDATED", "LAST USED", "OWNER", "STATE"}}

@@ -138,7 +138,9 @@ func show(s *cli.Session, overview *hizov1.GetOverviewResponse) error {
 	case len(overview.GetChecked()) > 0:
 		s.Note("No problems in: %s.", strings.Join(overview.GetChecked(), ", "))
 	}
-	if len(unavailable) > 0 {
+	if slices.Equal(unavailable, []string{"all"}) {
+		s.Note("Nothing else could be checked just now.")
+	} else if len(unavailable) > 0 {
 		s.Note("Could not be checked completely just now: %s.", strings.Join(unavailable, ", "))
 	}
 	if len(hidden) > 0 {

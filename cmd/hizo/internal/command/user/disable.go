@@ -1,14 +1,12 @@
 package user
 
 import (
-	"bufio"
 	"errors"
 	"fmt"
 	"slices"
 	"strings"
 
 	"github.com/hizo/hizo/api/client"
-	"github.com/hizo/hizo/api/display"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/cmd/hizo/internal/cli"
 	"github.com/hizo/hizo/cmd/hizo/internal/identities"
@@ -38,8 +36,9 @@ func (c *disableCmd) Run(s *cli.Session, cl *client.Client) error {
 	if err != nil {
 		return err
 	}
-	return errors.Join(identities.Show(s, i, nil), c.revokeGrants(s, cl, end),
-		identities.ShowRemainingGrants(s, cl, i.GetPrincipal()))
+	failed := errors.Join(identities.Show(s, i, nil), c.revokeGrants(s, cl, end))
+	_, err = identities.ShowRemainingGrants(s, cl, i.GetPrincipal())
+	return errors.Join(failed, err)
 }
 
 // grants returns the revocable grants (such as secret IDs and certificates) that the user created.
@@ -63,13 +62,12 @@ func (c *disableCmd) chooseGrants(s *cli.Session, grants []*hizov1.Grant) ([]str
 	if !s.Interactive() {
 		return nil, fmt.Errorf("nothing was changed: %s created the grants above, and they still work when %s is disabled. Pass --revoke all, --revoke NAME, or --keep", c.Name, c.Name)
 	}
-	fmt.Fprintf(s.Stderr,
-		"%s created these grants, and they still work when %s is disabled. Which should be revoked? Type all, none, or names: ", display.Printable(c.Name), display.Printable(c.Name))
-	line, err := s.Interruptible(func() ([]byte, error) { return bufio.NewReader(s.Stdin).ReadBytes('\n') })
+	line, err := s.ReadLine(fmt.Sprintf("%s created these grants, and they still work when %[1]s is disabled. "+
+		"Which should be revoked? Type all, none, or names:", c.Name))
 	if err != nil {
 		return nil, err
 	}
-	names := strings.FieldsFunc(string(line), func(r rune) bool { return strings.ContainsRune(" ,\t\r\n", r) })
+	names := strings.Fields(strings.ReplaceAll(line, ",", " "))
 	switch {
 	case len(names) == 0:
 		return nil, errors.New("nothing was typed, and nothing was changed")
@@ -107,7 +105,7 @@ func (c *disableCmd) revokeGrants(s *cli.Session, cl *client.Client, names []str
 		if all { // list the grants again, because the user may have created one just before being disabled
 			grants, err := c.grants(s, cl)
 			if err != nil {
-				return fmt.Errorf("%s is disabled, and no grant was revoked: run the command again: %w", c.Name, err)
+				return fmt.Errorf("%s is disabled, but some grants may still work: run the command again: %w", c.Name, err)
 			}
 			names = names[:0]
 			for _, g := range grants {

@@ -51,21 +51,10 @@ func Table(all ...*hizov1.Vault) cli.Table {
 	if slices.ContainsFunc(all, func(v *hizov1.Vault) bool { return v.GetMaxAgeSeconds() != 0 }) {
 		t.Head = append(t.Head, "MAX AGE")
 		for i, v := range all {
-			t.Rows[i] = append(t.Rows[i], formatMaxAge(v.GetMaxAgeSeconds()))
+			t.Rows[i] = append(t.Rows[i], cli.FormatDays(v.GetMaxAgeSeconds()))
 		}
 	}
 	return t
-}
-
-func formatMaxAge(seconds int64) string {
-	const day = 24 * 3600
-	switch {
-	case seconds == 0:
-		return "-"
-	case seconds%day == 0:
-		return fmt.Sprint(seconds/day, "d")
-	}
-	return cli.FormatSeconds(seconds)
 }
 
 type listCmd struct{}

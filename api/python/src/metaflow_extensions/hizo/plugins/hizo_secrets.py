@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import warnings
 from collections.abc import Mapping
 
 from metaflow.plugins.secrets import SecretsProvider
@@ -17,14 +18,19 @@ class HizoSecretsProvider(SecretsProvider):
     ) -> dict[str, str]:
         """Returns the fields of "VAULT/PATH[#FIELD][@VERSION]" by name.
 
-        The option env_var_name renames a single field. Raises hizo.Error.
+        The option env_var_name renames a single field. Without #FIELD, reserved names such as
+        LD_PRELOAD are left out with a warning, as in a pipeline. Raises hizo.Error.
         """
         import hizo  # Metaflow also loads this module in remote steps whose image lacks the package
+        from hizo._reserved import is_reserved
 
         options = options or {}
         if role or options.keys() - ({"env_var_name"} if "#" in secret_id else set()):
             raise hizo.Invalid("INVALID", "Hizo takes no role, and only env_var_name with #FIELD as an option", "remove the rest")
         if "#" not in secret_id:
-            return {name: secret.reveal() for name, secret in hizo.fields(secret_id).items()}
+            fields = hizo.fields(secret_id)
+            if reserved := [name for name in fields if is_reserved(name.upper())]:
+                warnings.warn(f"{fields.name}: left out {', '.join(reserved)}, which can decide which code runs", stacklevel=2)
+            return {name: secret.reveal() for name, secret in fields.items() if name not in reserved}
         secret = hizo.get(secret_id)
         return {options.get("env_var_name") or secret.name.partition("#")[2]: secret.reveal()}

@@ -3,6 +3,7 @@ package proxy
 import (
 	"fmt"
 	"net/http"
+	"net/url"
 	"regexp"
 	"slices"
 	"strconv"
@@ -100,4 +101,57 @@ func isOneSegment(segment string, last bool) bool {
 		reading, ok = reading[:end], ok && last
 	}
 	return ok && strings.TrimSpace(reading) != ""
+}
+
+// isUnambiguousPath reports whether all servers interpret a decoded path in the same way.
+func isUnambiguousPath(path string) bool {
+	if !strings.HasPrefix(path, "/") || !utf8.ValidString(path) {
+		return false
+	}
+	slashes := strings.Count(path, "/")
+	path = norm.NFKC.String(path) // a server may normalize full-width dots and slashes to ASCII
+	return strings.Count(path, "/") == slashes && !strings.Contains(path, "//") &&
+		!strings.ContainsAny(path, `\;%?#`) && !strings.ContainsFunc(path, unicode.IsControl) &&
+		!slices.ContainsFunc(strings.Split(path, "/"), func(s string) bool {
+			return s != "" && strings.Trim(s, ". ") == ""
+		})
+}
+
+// overridesMethod reports whether a query string has a parameter, such as _method, that may make a
+// server use another HTTP method. It does not use url.ParseQuery, which skips some pairs that
+// servers accept.
+func overridesMethod(query string) bool {
+	for pair := range strings.FieldsFuncSeq(query, func(r rune) bool { return r == '&' || r == ';' }) {
+		escaped, _, _ := strings.Cut(pair, "=")
+		if methodName.MatchString(unescapeLeniently(escaped)) {
+			return true
+		}
+	}
+	return false
+}
+
+// httpRule allows an HTTP method on a path. The method "*" matches any method. In the path, "*"
+// matches one segment, and a final "**" matches the rest of the path.
+type httpRule struct{ method, path string }
+
+func (r httpRule) allows(method, escapedPath string) bool {
+	if r.method != "*" && r.method != method && (r.method != "GET" || method != "HEAD") {
+		return false
+	}
+	have, want := strings.Split(escapedPath, "/"), strings.Split(r.path, "/")
+	for i, w := range want {
+		if w == "**" {
+			return true
+		}
+		if i == len(have) {
+			return false
+		}
+		// Only the wildcard ** may match a segment that contains %2F, because servers disagree on
+		// whether %2F separates segments.
+		segment, err := url.PathUnescape(have[i])
+		if err != nil || segment != w && (w != "*" || !isOneSegment(segment, i == len(have)-1)) {
+			return false
+		}
+	}
+	return len(have) == len(want)
 }
