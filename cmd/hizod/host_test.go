@@ -182,11 +182,21 @@ func (p *program) status(key string) string {
 // the program, send resumes the program.
 func (p *program) send(sig syscall.Signal) {
 	p.host.Helper()
+	p.deliver(sig)
+	p.resumeAfter(sig)
+}
+
+func (p *program) deliver(sig syscall.Signal) {
+	p.host.Helper()
 	p.host.must(p.Process.Signal(sig))
 	p.await(fmt.Sprintf("signal %d is delivered", sig), func() bool {
 		pending, _ := strconv.ParseUint(p.status("ShdPnd"), 16, 64)
 		return pending&(1<<(sig-1)) == 0
 	})
+}
+
+func (p *program) resumeAfter(sig syscall.Signal) {
+	p.host.Helper()
 	if sig == unix.SIGTSTP || sig == unix.SIGTTIN || sig == unix.SIGTTOU {
 		p.await("it is suspended", func() bool { return strings.HasPrefix(p.status("State"), "T") })
 		p.host.must(p.Process.Signal(unix.SIGCONT))
@@ -337,10 +347,12 @@ files: [{path: value, template: '{{variable "V"}}',
 				// SIGPROF, and the other four concern the hizo process itself.
 				own := []syscall.Signal{unix.SIGURG, unix.SIGPROF, unix.SIGCHLD, unix.SIGPIPE, unix.SIGTTIN, unix.SIGTTOU}
 				for _, sig := range catchable() {
-					job.send(sig)
+					job.deliver(sig)
 					job.await(fmt.Sprintf("signal %d reaches the job", sig), func() bool {
 						return slices.Contains(own, sig) || strings.Contains(h.read("signals"), fmt.Sprintf("<%d>", sig))
 					})
+					// Resume only now: SIGCONT discards a SIGTSTP that is still pending in the job.
+					job.resumeAfter(sig)
 				}
 				job.stdin.Close()
 			}
