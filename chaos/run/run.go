@@ -314,4 +314,6 @@ func findLeaks(values []string, c *testbed.Cluster, wire string) []string {
 var readable = map[string]string{
 	"the name of a vault":                  workload.Vault,
 	"a field of memberlist's own messages": "SourceNode",
+	// Compression hides that field. These are the MessagePack keys around a compressed message.
+	"a field of memberlist's compressed messages": "\xa4Algo\x00\xa3Buf",
 }
