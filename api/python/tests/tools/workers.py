@@ -59,12 +59,12 @@ def dataloader(method):
 
 
 def ray():
-    import pytest
     import ray
 
     ray.init(address="local", num_cpus=2, include_dashboard=False, object_store_memory=100 << 20)
-    with pytest.raises(TypeError):
-        ray.put(hizo.get(f"{SECRET}#password"))
+    # The object store holds the reference, and the worker fetches the value.
+    secret = hizo.get(f"{SECRET}#password")
+    assert ray.get(ray.remote(lambda copy: copy.reveal()).remote(ray.put(secret))) == secret.reveal()
     return ray.get([ray.remote(work).remote(number, FOLLOWER) for number in range(2)])
 
 
