@@ -7,6 +7,7 @@ use POSIX ();
 use Socket;
 
 my ($path, $secret, $n, $mode) = @ARGV;
+$SIG{PIPE} = 'IGNORE';    # a process that dies without printing would make the test wait forever
 
 sub ask {
     socket(my $conn, AF_UNIX, SOCK_STREAM, 0) or die $!;
