@@ -82,6 +82,10 @@ func all(ctx context.Context, o options) (missed int, err error) {
 			return missed, fmt.Errorf("%s: %w", b.name, err)
 		default:
 			fmt.Printf("caught      %-28s %s (%.0f s)\n", b.name, how, time.Since(begun).Seconds())
+			// The programs and the nodes' data take about 1 GB. They are kept only for a missed bug.
+			if err := os.RemoveAll(filepath.Join(o.dir, b.name)); err != nil {
+				return missed, err
+			}
 		}
 	}
 	return missed, ctx.Err()
