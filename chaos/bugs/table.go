@@ -163,7 +163,7 @@ func (s *Stream) Close() error {
 	},
 	{
 		name: "versions-forgotten-early", promise: "3: an acknowledged write is durable",
-		edits:  []edit{{"fsm/secret.go", "	if head.Next-head.Oldest > MaxVersions {\n", "	if head.Next-head.Oldest > MaxVersions/2 {\n"}},
+		edits:  []edit{{"fsm/secret.go", "	if head.Next-head.Oldest > MaxVersions {\n", "	if head.Next-head.Oldest > MaxVersions/10 {\n"}},
 		faults: "gossip-only", seeds: 1, says: `lost: version`,
 	},
 	{
