@@ -1,5 +1,6 @@
 """The package in the process models of real tools."""
 
+import signal
 import sys
 from pathlib import Path
 
@@ -29,6 +30,7 @@ def test_workers_follow_and_acknowledge(cluster, secret, transport, tmp_path, mo
 
         (tmp_path / "end").touch()
         assert job.process.wait(PATIENCE) == 0, job.err.read_text()
+        job.stop(signal.SIGKILL)  # Celery's worker outlives SIGTERM
 
 
 MANY_WORKERS = """
