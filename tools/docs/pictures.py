@@ -149,11 +149,11 @@ def trust_boundaries():
 
 def benchmark():
     """The figures are those of docs/reference/benchmarks.md."""
-    p = Picture("benchmark", "Hizo compared with OpenBao and Vault", 800, 390)
+    p = Picture("benchmark", "Hizo compared with Vault", 800, 390)
     charts = (
-        ("Audited reads per second, 64 clients (higher is better)", ("Hizo", 6942), ("OpenBao 2.6.2", 2533)),
-        ("Writes per second, 64 clients (higher is better)", ("Hizo", 3763), ("OpenBao 2.6.2", 643)),
-        ("Seconds to start 2,000 jobs at once (lower is better)", ("Hizo", 10.8), ("Vault 2.0.1", 34.4), ("Vault 2.0.1, best case", 7.2)),
+        ("Audited reads per second, 64 clients (higher is better)", ("Hizo", 3370), ("Vault 2.0.1", 1193)),
+        ("Writes per second, 64 clients (higher is better)", ("Hizo", 1466), ("Vault 2.0.1", 272)),
+        ("Seconds to start 2,000 jobs at once (lower is better)", ("Hizo", 10.0), ("Vault 2.0.1", 33.9), ("Vault 2.0.1, best case", 7.2)),
     )  # fmt: skip
     y = 30
     for title, *bars in charts:
