@@ -669,7 +669,7 @@ func TestRemovalsWithoutQuorum(t *testing.T) {
 // A record's hash does not cover the records before it. So a record that the trust file lists must
 // not make earlier, unsigned membership changes take effect.
 func TestTrustedRecordCoversOnlyItself(t *testing.T) {
-	a, b, c, stranger := newNode(t, "n1"), newNode(t, "n2"), newNode(t, "n3"), newNode(t, "n9")
+	a, b, c, unknown := newNode(t, "n1"), newNode(t, "n2"), newNode(t, "n3"), newNode(t, "n9")
 	for _, trusted := range []audit.Record{
 		{Action: "recover", Detail: "abandoned=n1,n2"}, {Action: "remove", Detail: b.detail()},
 	} {
@@ -677,11 +677,11 @@ func TestTrustedRecordCoversOnlyItself(t *testing.T) {
 		l.member("approve", b)
 		l.member("approve", c)
 		l.checkpoint(a)
-		l.member("approve", stranger)
+		l.member("approve", unknown)
 		l.member("remove", a)
 		l.member("remove", c)
 		l.add(trusted)
-		l.checkpoint(stranger)
+		l.checkpoint(unknown)
 		export, trust := l.close(), l.trust()
 		trust.Restores = append(trust.Restores, audit.LeafHash(l.leaves[6]))
 		_, err := audit.Verify(bytes.NewReader(export), trust.InitialState())
