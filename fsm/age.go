@@ -135,16 +135,18 @@ func (s *Store) FieldDates(ref Ref, fields []string) map[string]FieldDates {
 // datesOf returns a function from a field's position, starting at 0, to its dates. The dates are
 // zero if the version is missing or destroyed.
 func datesOf(r finder, ref Ref) func(position int) FieldDates {
-	var created int64
-	if v := find[storedVersion](r, objVersion(ref.Vault, ref.Path, ref.Version)); v != nil && !v.Destroyed {
-		created = v.Created
-	}
-	dates := find[storedDates](r, objDates(ref.Vault, ref.Path, ref.Version))
-	return func(position int) FieldDates {
-		if dates != nil && position < len(dates.Fields) {
-			return dates.Fields[position]
+	var other FieldDates
+	dates := valueOf[storedDates](r, objDates(ref.Vault, ref.Path, ref.Version)).Fields
+	if len(dates) == 0 {
+		if v := find[storedVersion](r, objVersion(ref.Vault, ref.Path, ref.Version)); v != nil && !v.Destroyed {
+			other.Changed = v.Created
 		}
-		return FieldDates{Changed: created}
+	}
+	return func(position int) FieldDates {
+		if position < len(dates) {
+			return dates[position]
+		}
+		return other
 	}
 }
 
@@ -229,7 +231,7 @@ func (t *tx) putSecret(head *Secret) {
 
 func (t *tx) updateAge(head *Secret) {
 	name, age := objAge(head.Vault, head.Path), SecretAge{Created: t.time}
-	have := find[SecretAge](once{t}, name)
+	have := find[SecretAge](t, name)
 	if have != nil {
 		age = *have
 	}

@@ -107,7 +107,7 @@ var stored = map[string]storedKind{
 	"version":     {object: &storedVersion{}, grant: noGrant, cold: true},           // VAULT / PATH NUL VERSION
 	"data":        {object: &EncryptedValue{}, grant: noGrant, cold: true},          // VAULT / PATH NUL VERSION
 	"dates":       {object: &storedDates{}, grant: noGrant, cold: true},             // VAULT / PATH NUL VERSION
-	"age":         {object: &SecretAge{}, grant: noGrant, cold: true},               // VAULT / PATH
+	"age":         {object: &SecretAge{}, grant: noGrant},                           // VAULT / PATH
 	"maxage":      {object: &MaxAge{}, grant: noGrant},                              // VAULT
 
 	"rotation":       {object: &Rotation{}, grant: grantOfEditors, readable: true}, // VAULT / PATH

@@ -383,7 +383,10 @@ func (t *tx) appendVersion(head *Secret, number uint32, data *EncryptedValue, da
 	used.Live++
 	t.put(keyName, &used)
 	head.Next++
-	t.put(objVersion(head.Vault, head.Path, number), &storedVersion{
+	name := objVersion(head.Vault, head.Path, number)
+	// The number is unused, so quotas and ages need not search the database for the version.
+	t.absent = append(t.absent, name, objDates(head.Vault, head.Path, number))
+	t.put(name, &storedVersion{
 		Number: number, Created: t.time, By: strings.Clone(t.cmd.Principal), Size: uint32(len(data.Ciphertext)),
 	})
 	t.put(objData(head.Vault, head.Path, number), data)

@@ -31,6 +31,7 @@ type tx struct {
 	overlay map[string]object // changes of earlier commands in the entry; a nil object is a deletion
 	order   []string          // keys of the overlay map, for deterministic iteration
 	staged  []staged          // changes of the current command
+	absent  []string          // objects known not to have existed before the current command
 
 	usageStaged bool // see stageUsage
 
@@ -68,7 +69,7 @@ func (t *tx) load(name string, keep bool) object {
 			return t.staged[i].object
 		}
 	}
-	if o, ok := t.overlay[name]; ok {
+	if o, ok := t.overlay[name]; ok || slices.Contains(t.absent, name) {
 		return o
 	}
 	return t.s.load(name, keep)
@@ -82,7 +83,7 @@ func (o once) lookup(name string) object { return o.t.load(name, false) }
 // accepted looks up an object as it was before the current command. It is like lookup, but ignores
 // the command's staged changes.
 func (t *tx) accepted(name string) object {
-	if o, ok := t.overlay[name]; ok {
+	if o, ok := t.overlay[name]; ok || slices.Contains(t.absent, name) {
 		return o
 	}
 	return t.s.lookup(name)
@@ -117,7 +118,7 @@ func (t *tx) acceptWrite(w staged) {
 // discard drops the staged changes of the current command.
 func (t *tx) discard() {
 	clear(t.staged)
-	t.staged, t.usageStaged = t.staged[:0], false
+	t.staged, t.absent, t.usageStaged = t.staged[:0], t.absent[:0], false
 	t.stagedEvents = t.stagedEvents[:0]
 }
 
