@@ -238,6 +238,13 @@ func TestOldestVersionIsForgotten(t *testing.T) {
 		versions[0].Number != 4 {
 		t.Errorf("head %+v, %d versions", head, len(versions))
 	}
+	for number, want := range map[uint32]fsm.Stage{
+		0: fsm.StageCurrent, 3: 0, 4: fsm.StageOld, head.Previous: fsm.StagePrevious, head.Next: 0,
+	} {
+		if v, ok := w.s.Version(fsm.Ref{Vault: "ml", Path: "db", Version: number}); v.Stage != want || ok != (want != 0) {
+			t.Errorf("version %d: %+v, %t; want stage %d", number, v, ok, want)
+		}
+	}
 	w.want(fsm.CodeNotFound, w.Read("user/alice", fsm.Ref{Vault: "ml", Path: "db", Version: 3}))
 	if _, ok := w.s.VersionData("ml", "db", 3); ok {
 		t.Error("the data of a forgotten version is still there")

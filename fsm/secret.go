@@ -2,6 +2,7 @@ package fsm
 
 import (
 	"bytes"
+	"cmp"
 	"iter"
 	"math"
 	"strings"
@@ -191,7 +192,20 @@ func (s *Store) Secrets(vault, prefix, after string, limit int) []Secret {
 	return out
 }
 
-// Versions describes the versions of a path, oldest first.
+// Version describes one version of a secret, and reports whether that version is kept.
+func (s *Store) Version(ref Ref) (Version, bool) {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	head := valueOf[Secret](s, ObjSecret(ref.Vault, ref.Path))
+	v := find[storedVersion](s, objVersion(ref.Vault, ref.Path, cmp.Or(ref.Version, head.Current)))
+	if v == nil {
+		return Version{}, false
+	}
+	return v.describe(&head), true
+}
+
+// Versions describes the versions of a path, oldest first. It reads up to MaxVersions objects from
+// the database, so use Version if one is enough.
 func (s *Store) Versions(vault, path string) []Version {
 	head, ok := read[Secret](s, ObjSecret(vault, path))
 	if !ok {

@@ -52,13 +52,12 @@ func (a *Attempt) findVersion(ref fsm.Ref) (fsm.Ref, error) {
 			ref.Vault, ref.Path)
 	}
 	ref.Version = cmp.Or(ref.Version, head.Current)
-	versions := a.Store.Versions(ref.Vault, ref.Path)
-	switch i := slices.IndexFunc(versions, func(v fsm.Version) bool { return v.Number == ref.Version }); {
-	case i < 0 || versions[i].Stage == fsm.StagePending:
+	switch v, ok := a.Store.Version(ref); {
+	case !ok || v.Stage == fsm.StagePending:
 		return ref, apierror.New(hizov1.ReasonNotFound)
-	case versions[i].Stage == fsm.StageDestroyed:
+	case v.Stage == fsm.StageDestroyed:
 		return ref, apierror.New(hizov1.ReasonDestroyed)
-	case versions[i].Deleted != 0:
+	case v.Deleted != 0:
 		return ref, apierror.New(hizov1.ReasonDeleted)
 	}
 	return ref, nil

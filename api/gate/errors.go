@@ -2,7 +2,6 @@ package gate
 
 import (
 	"fmt"
-	"slices"
 	"strings"
 
 	"github.com/hizo/hizo/api/apierror"
@@ -85,10 +84,7 @@ func nameDeleted(err error, subjects []Subject, store *fsm.Store) error {
 			continue
 		}
 		vault, path, _ := strings.Cut(t.Name, "/")
-		head, _ := store.Secret(vault, path)
-		if slices.ContainsFunc(store.Versions(vault, path), func(v fsm.Version) bool {
-			return v.Number == head.Current && v.Deleted != 0 && v.Stage != fsm.StageDestroyed
-		}) {
+		if v, _ := store.Version(fsm.Ref{Vault: vault, Path: path}); v.Stage == fsm.StageCurrent && v.Deleted != 0 {
 			named := *e
 			named.Message = fmt.Sprintf(
 				"the current version of %s is deleted: restore it with `hizo secret undelete %[1]s`", t.Name)

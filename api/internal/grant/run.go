@@ -116,10 +116,8 @@ func VisiblePipelines(a *gate.Attempt, vault, after string) (iter.Seq2[string, f
 
 // HasValue reports whether a secret has a current version that is neither deleted nor destroyed.
 func HasValue(store *fsm.Store, vault, path string) bool {
-	head, _ := store.Secret(vault, path)
-	return slices.ContainsFunc(store.Versions(vault, path), func(v fsm.Version) bool {
-		return v.Number == head.Current && v.Deleted == 0 && v.Stage != fsm.StageDestroyed
-	})
+	v, _ := store.Version(fsm.Ref{Vault: vault, Path: path})
+	return v.Stage == fsm.StageCurrent && v.Deleted == 0
 }
 
 // WhyNoLease returns why a lease role cannot issue a lease now, or "". It does not contact the

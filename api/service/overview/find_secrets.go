@@ -157,10 +157,8 @@ func (s *callerView) describeRotation(vault, path string) *hizov1.FindSecretsRes
 
 // storedAt returns when the current version was stored, without reading its ciphertext.
 func storedAt(store *fsm.Store, l *listedSecret) int64 {
-	for _, v := range store.Versions(l.vault, l.path) {
-		if v.Stage == fsm.StageCurrent {
-			return v.Created
-		}
+	if v, _ := store.Version(fsm.Ref{Vault: l.vault, Path: l.path}); v.Stage == fsm.StageCurrent {
+		return v.Created
 	}
 	return 0
 }

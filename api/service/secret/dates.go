@@ -72,8 +72,7 @@ func summarize(store *fsm.Store, sec fsm.Secret, now int64) *hizov1.ListSecretsR
 		ExpiresUnix: age.Fields.Expires / 1000, Due: string(store.Due(sec.Vault, sec.Path, age.Fields, now)),
 		Unused: store.IsUnused(sec.Vault, sec.Path, age, now),
 	}
-	if versions := store.Versions(sec.Vault, sec.Path); len(versions) > 0 {
-		item.UpdatedUnix = versions[len(versions)-1].Created / 1000
-	}
+	newest, _ := store.Version(fsm.Ref{Vault: sec.Vault, Path: sec.Path, Version: sec.Next - 1})
+	item.UpdatedUnix = newest.Created / 1000
 	return item
 }

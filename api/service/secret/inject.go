@@ -434,11 +434,8 @@ func (in *injection) checkSize(store *fsm.Store, reads []fsm.Ref) error {
 			continue
 		}
 		seen[ref] = true
-		for _, v := range store.Versions(ref.Vault, ref.Path) {
-			if v.Number == ref.Version || ref.Version == 0 && v.Stage == fsm.StageCurrent {
-				size += int(v.Size)
-			}
-		}
+		v, _ := store.Version(ref)
+		size += int(v.Size)
 	}
 	if size > most {
 		return apierror.Newf(hizov1.ReasonTooLarge,

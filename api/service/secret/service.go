@@ -151,10 +151,8 @@ func (s *Service) storeVersion(
 	leave(!res.Duplicate)
 	out := &hizov1.PutResponse{Version: res.Version, CreatedUnix: res.Time / 1000}
 	if res.Duplicate {
-		for _, v := range res.Store.Versions(req.GetVault(), req.GetPath()) {
-			if v.Number == res.Version {
-				out.CreatedUnix = v.Created / 1000
-			}
+		if v, ok := res.Store.Version(fsm.Ref{Vault: req.GetVault(), Path: req.GetPath(), Version: res.Version}); ok {
+			out.CreatedUnix = v.Created / 1000
 		}
 	}
 	return out, nil
