@@ -364,10 +364,10 @@ func BenchmarkUnchangedPlan(b *testing.B) {
 	c := start(b, 3)
 	var workloads, bindings, pipelines strings.Builder
 	for i := range 666 {
-		n := fmt.Sprintf("%s/n%d", vaults[i%2], i)
-		fmt.Fprintf(&workloads, "  %s: {}\n", n)
-		fmt.Fprintf(&bindings, "  %s: {issuer: k8s, workload: %[1]s, match: {sub: %[1]s}}\n", n)
-		fmt.Fprintf(&pipelines, "  %s: {identities: [%[1]s], env: {PASSWORD: 'hizo://%s/s0#password'}}\n", n, vaults[i%2])
+		v, n := vaults[i%2], fmt.Sprint("n", i)
+		fmt.Fprintf(&workloads, "  %s/%s: {}\n", v, n)
+		fmt.Fprintf(&bindings, "  %s/%s: {issuer: k8s, workload: %[2]s, match: {sub: %[2]s}}\n", v, n)
+		fmt.Fprintf(&pipelines, "  %s/%s: {identities: [%[2]s], env: {PASSWORD: 'hizo://%[1]s/s0#password'}}\n", v, n)
 	}
 	files := load(b, "vaults: {a: {}, b: {}}\nissuers: {k8s: {url: 'https://k8s.example'}}\nworkloads:\n"+
 		workloads.String()+"bindings:\n"+bindings.String()+"pipelines:\n"+pipelines.String())
