@@ -4,6 +4,9 @@ import (
 	"context"
 	"fmt"
 	"net"
+	"os"
+	"runtime/debug"
+	"sync"
 	"time"
 
 	"github.com/hizo/hizo/api/proxy"
@@ -20,7 +23,17 @@ const (
 	leaseReplaceInterval  = time.Minute
 	failureReportInterval = 10 * time.Second
 	withheldBurst         = 20 // number of withheld responses that are each reported at once
+	manyConnections       = 200
 )
+
+// limitGarbage makes the garbage collector run when the heap has grown by half, unless GOGC is set.
+// Each connection keeps tens of kilobytes of TLS buffers and stacks, and Go's default would double
+// that. A process with few connections keeps the default, which needs less CPU time.
+var limitGarbage = sync.OnceFunc(func() {
+	if os.Getenv("GOGC") == "" {
+		debug.SetGCPercent(50)
+	}
+})
 
 // connection is an accepted connection of a job. It implements proxy.Source.
 type connection struct {
@@ -36,7 +49,11 @@ func (u *upstream) serve(conn net.Conn, pass string) {
 	u.b.mu.Lock()
 	c := &connection{u: u, conn: conn, route: u.route, sessions: map[*proxy.Credential]*credential{}}
 	u.connections[c] = true
+	many := len(u.connections) > manyConnections
 	u.b.mu.Unlock()
+	if many {
+		limitGarbage()
+	}
 	err := c.route.Serve(u.b.baseCtx, conn, proxy.Job{Pass: pass, Label: "hizo " + u.b.id, Source: c})
 	u.b.mu.Lock()
 	delete(u.connections, c)
