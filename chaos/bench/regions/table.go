@@ -72,18 +72,17 @@ func (b *bench) row(ctx context.Context, r region) (cells []string, missed []err
 	}
 	for _, c := range []struct {
 		name string
-		// connections and calls are the numbers of new connections and of RPCs that the operation
-		// needs. Each RPC takes one round trip from the client to the leader, and one from the
-		// leader to the nearest voter.
-		connections, calls time.Duration
-		start              time.Duration
-		one                sample
+		// connections is the number of new connections that the operation needs. Its one RPC takes
+		// a round trip from the client to the leader, and one from the leader to the nearest voter.
+		connections time.Duration
+		start       time.Duration
+		one         sample
 	}{
-		{"1 client", 0, 1, 0, func() (time.Duration, error) { return reveal(ctx, connected) }},
-		{"new connection", 1, 1, 0, b.newConnection(ctx, r, b.Addrs())},
-		{"hizo secret get", 1, 1, start, b.command(ctx, r, b.Token(), "secret", "get", "ml/db", "--field", "password")},
-		{"hizo login", 1, 1, start, b.job(ctx, r, "login", "--workload")},
-		{"hizo run", 1, 2, start, b.job(ctx, r, "run", "--login-workload", "--env", "PW=hizo://ml/db#password",
+		{"1 client", 0, 0, func() (time.Duration, error) { return reveal(ctx, connected) }},
+		{"new connection", 1, 0, b.newConnection(ctx, r, b.Addrs())},
+		{"hizo secret get", 1, start, b.command(ctx, r, b.Token(), "secret", "get", "ml/db", "--field", "password")},
+		{"hizo login", 1, start, b.job(ctx, r, "login", "--workload")},
+		{"hizo run", 1, start, b.job(ctx, r, "run", "--login-workload", "--env", "PW=hizo://ml/db#password",
 			"--", "true")},
 	} {
 		took, err := b.median(c.one)
@@ -91,10 +90,10 @@ func (b *bench) row(ctx context.Context, r region) (cells []string, missed []err
 			return nil, nil, fmt.Errorf("%s: %w", c.name, err)
 		}
 		took -= c.start
-		trips := c.connections*connecting + c.calls
-		needs := trips*rtt(r, regionA) + c.calls*rtt(regionA, regionB)
+		trips := c.connections*connecting + 1
+		needs := trips*rtt(r, regionA) + rtt(regionA, regionB)
 		ratio := float64(took) / float64(needs)
-		cells = append(cells, fmt.Sprintf("**%d** (%d+%d = %d, %.2f×)", took.Milliseconds(), trips, c.calls,
+		cells = append(cells, fmt.Sprintf("**%d** (%d+1 = %d, %.2f×)", took.Milliseconds(), trips,
 			needs.Milliseconds(), ratio))
 		if ratio < 0.8 && c.start == 0 {
 			return nil, nil, fmt.Errorf("%s took %v, less than its round trips: the count or the network is wrong",
