@@ -48,11 +48,13 @@ type Context struct {
 	dir     string
 }
 
-var validName = regexp.MustCompile(`^[a-z0-9][a-z0-9._-]{0,99}$`)
+var namePattern = regexp.MustCompile(`^[a-z0-9][a-z0-9._-]*$`)
+
+func isValidName(name string) bool { return len(name) <= 100 && namePattern.MatchString(name) }
 
 // CheckName returns an error unless name can name a context.
 func CheckName(name string) error {
-	if !validName.MatchString(name) {
+	if !isValidName(name) {
 		return errors.New("the name of a context has up to 100 lowercase letters, digits, '.', '_' and '-'")
 	}
 	return nil

@@ -126,7 +126,7 @@ func (p *Project) set(key, value string) error {
 
 // Addrs returns the addresses in p.Cluster. It returns nil if that is empty or names a context.
 func (p *Project) Addrs() []string {
-	if p.Cluster == "" || validName.MatchString(p.Cluster) {
+	if p.Cluster == "" || isValidName(p.Cluster) {
 		return nil
 	}
 	return strings.Split(p.Cluster, ",")
