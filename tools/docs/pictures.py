@@ -151,8 +151,8 @@ def benchmark():
     """The figures are those of docs/reference/benchmarks.md."""
     p = Picture("benchmark", "Hizo compared with Vault", 800, 390)
     charts = (
-        ("Audited reads per second, 64 clients (higher is better)", ("Hizo", 3370), ("Vault 2.0.1", 1193)),
-        ("Writes per second, 64 clients (higher is better)", ("Hizo", 1466), ("Vault 2.0.1", 272)),
+        ("Audited reads per second, 64 clients (higher is better)", ("Hizo", 3147), ("Vault 2.0.1", 1159)),
+        ("Writes per second, 64 clients (higher is better)", ("Hizo", 1528), ("Vault 2.0.1", 232)),
         ("Seconds to start 2,000 jobs at once (lower is better)", ("Hizo", 10.0), ("Vault 2.0.1", 33.9), ("Vault 2.0.1, best case", 7.2)),
     )  # fmt: skip
     y = 30
