@@ -48,7 +48,7 @@ func TestCredentialsAreNotInherited(t *testing.T) {
 // would inherit it.
 func TestAllCredentialVariablesAreListed(t *testing.T) {
 	harmless := []string{"HIZO_ADDRS", "HIZO_CACERT", "HIZO_TRUST", "XDG_RUNTIME_DIR", "VISUAL", "EDITOR"}
-	harmless = append(harmless, "COLUMNS", "TERM", "NO_COLOR", "HIZO_CONTEXT", "HIZO_PIPELINE")
+	harmless = append(harmless, "COLUMNS", "TERM", "NO_COLOR", "GOGC", "HIZO_CONTEXT", "HIZO_PIPELINE")
 	// `hizo run` sets these variables for its command. HIZO_AGENT is runsocket.Variable.
 	harmless = append(harmless, "Variable", "NoSavedLoginVariable", "cli.NoSavedLoginVariable", "OverridesVariable",
 		"HIZO_MASK", "HIZO_MASK_VARIABLES")
