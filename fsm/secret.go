@@ -192,7 +192,8 @@ func (s *Store) Secrets(vault, prefix, after string, limit int) []Secret {
 	return out
 }
 
-// Version describes one version of a secret, and reports whether that version is kept.
+// Version returns the metadata of one version of a secret, even if it is deleted or destroyed. It
+// returns false if the secret or the version does not exist.
 func (s *Store) Version(ref Ref) (Version, bool) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
@@ -204,8 +205,8 @@ func (s *Store) Version(ref Ref) (Version, bool) {
 	return v.describe(&head), true
 }
 
-// Versions describes the versions of a path, oldest first. It reads up to MaxVersions objects from
-// the database, so use Version if one is enough.
+// Versions returns the metadata of all versions of a secret, oldest first. It reads up to
+// MaxVersions objects from the database, so use Version if you need only one.
 func (s *Store) Versions(vault, path string) []Version {
 	head, ok := read[Secret](s, ObjSecret(vault, path))
 	if !ok {

@@ -72,8 +72,9 @@ func (b *bench) row(ctx context.Context, r region) (cells []string, missed []err
 	}
 	for _, c := range []struct {
 		name string
-		// connections is the number of new connections that the operation needs. Its one RPC takes
-		// a round trip from the client to the leader, and one from the leader to the nearest voter.
+		// connections is the number of new connections that the operation opens. Each operation
+		// also makes one RPC, which takes a round trip from the client to the leader, and another
+		// from the leader to the nearest voter.
 		connections time.Duration
 		start       time.Duration
 		one         sample

@@ -26,10 +26,10 @@ const (
 	manyConnections       = 200
 )
 
-// limitGarbage makes the garbage collector run when the heap has grown by half, unless GOGC is set.
-// Each connection keeps tens of kilobytes of TLS buffers and stacks, and Go's default would double
-// that. A process with few connections keeps the default, which needs less CPU time.
-var limitGarbage = sync.OnceFunc(func() {
+// lowerGCPercent trades CPU time for memory by setting GOGC to 50, unless the user has set it. It is
+// called once an upstream has more than manyConnections connections. Each holds tens of kilobytes
+// of TLS buffers and stacks, and the default GOGC of 100 lets memory use grow to twice that.
+var lowerGCPercent = sync.OnceFunc(func() {
 	if os.Getenv("GOGC") == "" {
 		debug.SetGCPercent(50)
 	}
@@ -52,7 +52,7 @@ func (u *upstream) serve(conn net.Conn, pass string) {
 	many := len(u.connections) > manyConnections
 	u.b.mu.Unlock()
 	if many {
-		limitGarbage()
+		lowerGCPercent()
 	}
 	err := c.route.Serve(u.b.baseCtx, conn, proxy.Job{Pass: pass, Label: "hizo " + u.b.id, Source: c})
 	u.b.mu.Lock()
