@@ -150,11 +150,25 @@ func (r registrar) RegisterService(desc *grpc.ServiceDesc, impl any) {
 		) (any, error) {
 			if a, ok := admissionOf(ctx); ok {
 				defer a.finish()
+				if a.authenticated {
+					growStack(0)
+				}
 			}
 			return handle(srv, ctx, func(m any) error { return r.s.receive(ctx, m, true) }, with)
 		}
 	}
 	r.Server.RegisterService(&d, impl)
+}
+
+// growStack grows the goroutine's stack to the 32 KiB that a handler needs, in one step and while
+// there are few frames to copy. Open watches can occupy all of gRPC's stream workers, and every call
+// then starts on a small stack. The parameter and the result keep the compiler from removing the
+// frame.
+//
+//go:noinline
+func growStack(i int) byte {
+	var frame [16 << 10]byte
+	return frame[i]
 }
 
 // readingStream makes a streaming handler read its requests through Server.receive.

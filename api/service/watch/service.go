@@ -211,7 +211,7 @@ type watch struct {
 	call    *gate.Call // the call that opened the stream
 	result  *gate.Result
 	at      fsm.Cursor
-	out     *sender
+	stream  grpc.ServerStreamingServer[hizov1.WatchResponse]
 	alarm   alarm
 	readSet []fsm.Read // store objects that the last permission check depended on
 	wokenAt time.Time  // when a change to an object in readSet last woke the stream
@@ -293,10 +293,7 @@ func (s *Service) Watch(req *hizov1.WatchRequest, stream grpc.ServerStreamingSer
 	if err != nil {
 		return err
 	}
-	k := &watch{
-		watchFilter: w, s: s, call: open, result: res, job: job, own: own,
-		out: newSender(ctx, stream, s.limits.SlowWatch),
-	}
+	k := &watch{watchFilter: w, s: s, stream: stream, call: open, result: res, job: job, own: own}
 	// Schedule a first heartbeat, which confirms the client's cursor even if no events occur.
 	k.alarm.beatTime = time.Now().Add(watchBeat)
 	if err := k.begin(ctx, req.GetCursor()); err != nil {
@@ -413,10 +410,22 @@ func (k *watch) sleep(ctx context.Context, sub *subscriber, count uint64) error 
 	return nil
 }
 
+// send blocks until gRPC has accepted the message. It fails if that takes longer than
+// Limits.SlowWatch, which means that the client is not reading.
 func (k *watch) send(m *hizov1.WatchResponse) error {
 	m.Cursor = EncodeCursor(k.result.Cluster.ID, k.at)
 	k.alarm.beatTime, k.alarm.beatCount = time.Now().Add(watchBeat), k.s.hub.count.Load()+watchBeatEvents
-	return k.out.send(m)
+	sent := make(chan error, 1)
+	go func() { sent <- k.stream.Send(m) }() // Send returns at the latest when the handler does
+	select {
+	case err := <-sent:
+		return err
+	case <-time.After(k.s.limits.SlowWatch):
+		return apierror.Newf(hizov1.ReasonOverloaded,
+			"the watch was read too slowly and is closed: go on from the last cursor")
+	case <-k.stream.Context().Done():
+		return k.stream.Context().Err()
+	}
 }
 
 // sendPosition sends the current versions of the watched secrets. The stream's cursor is set before
@@ -539,53 +548,6 @@ var eventText = map[fsm.EventKind]string{
 	fsm.EventPut: "put", fsm.EventPromoted: "promoted", fsm.EventRetired: "retired", fsm.EventDeleted: "deleted",
 	fsm.EventUndeleted: "undeleted", fsm.EventDestroyed: "destroyed", fsm.EventRotation: "rotation",
 	fsm.EventLeaseRevoked: "lease-revoked", fsm.EventPipelineChanged: "pipeline-changed",
-}
-
-// sender sends on a stream from a separate goroutine, so that the handler can close the stream if
-// the client stops reading. It buffers at most one message.
-type sender struct {
-	ctx   context.Context
-	next  chan *hizov1.WatchResponse
-	sent  chan error
-	limit time.Duration
-}
-
-func newSender(
-	ctx context.Context, stream grpc.ServerStreamingServer[hizov1.WatchResponse], limit time.Duration,
-) *sender {
-	s := &sender{ctx: ctx, next: make(chan *hizov1.WatchResponse), sent: make(chan error, 1), limit: limit}
-	go func() { // exits when the handler returns, which cancels ctx
-		for {
-			select {
-			case m := <-s.next:
-				s.sent <- stream.Send(m)
-			case <-ctx.Done():
-				return
-			}
-		}
-	}()
-	return s
-}
-
-// send blocks until gRPC has accepted the message. It fails if that takes longer than s.limit,
-// which means that the client is not reading.
-func (s *sender) send(m *hizov1.WatchResponse) error {
-	select {
-	case s.next <- m:
-	case <-s.ctx.Done():
-		return s.ctx.Err()
-	}
-	slow := time.NewTimer(s.limit)
-	defer slow.Stop()
-	select {
-	case err := <-s.sent:
-		return err
-	case <-slow.C:
-		return apierror.Newf(hizov1.ReasonOverloaded,
-			"the watch was read too slowly and is closed: go on from the last cursor")
-	case <-s.ctx.Done():
-		return s.ctx.Err()
-	}
 }
 
 const tooManyWatches = "too many watches are open on this node"
