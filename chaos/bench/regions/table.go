@@ -19,8 +19,9 @@ import (
 )
 
 const (
-	connecting = 3   // round trips to connect: TCP, TLS and HTTP/2 settings
-	limit      = 1.5 // maximum ratio of the measured latency to the time of the required round trips
+	connectGRPC = 3   // round trips to connect: TCP, TLS and HTTP/2 settings
+	connectHTTP = 2   // a job start does not wait for HTTP/2 settings
+	limit       = 1.5 // maximum ratio of the measured latency to the time of the required round trips
 )
 
 // sample runs an operation once, and returns its latency.
@@ -72,18 +73,17 @@ func (b *bench) row(ctx context.Context, r region) (cells []string, missed []err
 	}
 	for _, c := range []struct {
 		name string
-		// connections is the number of new connections that the operation opens. Each operation
-		// also makes one RPC, which takes a round trip from the client to the leader, and another
-		// from the leader to the nearest voter.
-		connections time.Duration
-		start       time.Duration
-		one         sample
+		// connect is the number of round trips before the operation's one RPC. The RPC takes a round
+		// trip from the client to the leader, and another from the leader to the nearest voter.
+		connect time.Duration
+		start   time.Duration
+		one     sample
 	}{
 		{"1 client", 0, 0, func() (time.Duration, error) { return reveal(ctx, connected) }},
-		{"new connection", 1, 0, b.newConnection(ctx, r, b.Addrs())},
-		{"hizo secret get", 1, start, b.command(ctx, r, b.Token(), "secret", "get", "ml/db", "--field", "password")},
-		{"hizo login", 1, start, b.job(ctx, r, "login", "--workload")},
-		{"hizo run", 1, start, b.job(ctx, r, "run", "--login-workload", "--env", "PW=hizo://ml/db#password",
+		{"new connection", connectGRPC, 0, b.newConnection(ctx, r, b.Addrs())},
+		{"hizo secret get", connectGRPC, start, b.command(ctx, r, b.Token(), "secret", "get", "ml/db", "--field", "password")},
+		{"hizo login", connectGRPC, start, b.job(ctx, r, "login", "--workload")},
+		{"hizo run", connectHTTP, start, b.job(ctx, r, "run", "--login-workload", "--env", "PW=hizo://ml/db#password",
 			"--", "true")},
 	} {
 		took, err := b.median(c.one)
@@ -91,7 +91,7 @@ func (b *bench) row(ctx context.Context, r region) (cells []string, missed []err
 			return nil, nil, fmt.Errorf("%s: %w", c.name, err)
 		}
 		took -= c.start
-		trips := c.connections*connecting + 1
+		trips := c.connect + 1
 		needs := trips*rtt(r, regionA) + rtt(regionA, regionB)
 		ratio := float64(took) / float64(needs)
 		cells = append(cells, fmt.Sprintf("**%d** (%d+1 = %d, %.2f×)", took.Milliseconds(), trips,
