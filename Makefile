@@ -47,9 +47,11 @@ demo-full: ## Run the long demo: policies, PgBouncer, the credential proxy, Pyth
 # Go's own linker needs a third less time than gcc's for a test binary that uses cgo.
 TEST_LINK := $(if $(filter Linux,$(shell uname)),-ldflags=-linkmode=internal)
 
+TEST_GC = GOGC=200
+
 # Most tests wait for processes and elections, so more of them run at once than there are CPUs.
 # `make lint` runs vet.
-GOTEST = GOGC=200 $(GO) test -vet=off $(TEST_LINK) -p $$(($$(getconf _NPROCESSORS_ONLN) + 1)) -parallel 3 -timeout 20m
+GOTEST = $(TEST_GC) $(GO) test -vet=off $(TEST_LINK) -p $$(($$(getconf _NPROCESSORS_ONLN) + 1)) -parallel 3 -timeout 20m
 
 # $(call test_tools,FLAGS) tests the module tools/ if WITH_TOOLS is set, as it is with the default PKG.
 # -count=1, because the test cache does not track files outside a module.
@@ -62,8 +64,10 @@ MEMORY_DIR = $(shell [ -w /dev/shm ] && ! grep -q ' /dev/shm .*noexec' /proc/mou
   [ "$$(df --output=avail -BG /dev/shm | tr -dc 0-9)" -ge 3 ] && echo /dev/shm)
 
 # Each process gets one thread, because Go's idle threads spin and collect garbage while other
-# packages wait for a CPU. The integration tier runs the same tests with all threads.
+# packages wait for a CPU. The integration tier runs the same tests with all threads. The linker
+# takes a third of the CPU time, and needs less if it rarely collects garbage.
 .PHONY: test
+test: TEST_GC = GOGC=800 GOMEMLIMIT=1GiB
 test: ## Test all packages, with real SoftHSM2 and PostgreSQL; PKG=./fsm/... ARGS=-race
 	@tools/install-deps.sh gcc softhsm2 postgresql python3 openssl curl jq openssh-client
 	TMPDIR=$(or $(TMPDIR),$(MEMORY_DIR),/tmp) GOMAXPROCS=1 $(GOTEST) -skip '_Slow$$' $(PKG) $(ARGS)

@@ -14,6 +14,7 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/chaos/check"
 	"github.com/hizo/hizo/crypto/shares"
+	"github.com/hizo/hizo/crypto/testenv"
 )
 
 // byDesign lists the files of a testbed that intentionally contain plaintext secrets, each with the
@@ -96,6 +97,7 @@ func (c *canary) say(err error) {
 // TestCanary passes secrets through everything that the programs do, including error paths, and
 // then searches every file, log line, message and dump for them.
 func TestCanary(t *testing.T) {
+	testenv.Integration(t, "CPU time for three hizod processes")
 	t.Parallel()
 	own := t.TempDir() // directory for the users' own files, which is not searched
 	c := &canary{testbed: newTestbed(t, 3, snapshotsSoon, func(n *node) {

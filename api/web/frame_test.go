@@ -8,10 +8,14 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 
 	"github.com/hizo/hizo/api/web/internal/frame"
 )
+
+// withoutNode is shared by all tests, because parsing the templates is slow.
+var withoutNode = sync.OnceValue(func() http.Handler { return New(nil, Options{Name: "example.com"}) })
 
 // responseTo sends a request to a web UI that has no cluster behind it. A request that gets as far
 // as an RPC causes a panic.
@@ -20,7 +24,7 @@ func responseTo(method, address string, header ...string) *httptest.ResponseReco
 	for pair := range slices.Chunk(header, 2) {
 		r.Header.Set(pair[0], pair[1])
 	}
-	New(nil, Options{Name: "example.com"}).ServeHTTP(w, r)
+	withoutNode().ServeHTTP(w, r)
 	return w
 }
 

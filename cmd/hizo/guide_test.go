@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"github.com/hizo/hizo/cmd/internal/pagetest"
+	"github.com/hizo/hizo/crypto/testenv"
 )
 
 // docs/internals/testing.md describes the tests in this file. These marks in a page control them:
@@ -41,6 +42,9 @@ func TestGuides(t *testing.T) {
 		}
 		t.Run(page, func(t *testing.T) {
 			t.Parallel()
+			if page != "README" {
+				testenv.Integration(t, manyProcesses)
+			}
 			if strings.Contains(text, "<!-- needs: make e2e SUITE=guides -->") && !*allGuides {
 				t.Skip("needs jupyter or podman: run make e2e SUITE=guides")
 			}

@@ -100,12 +100,24 @@ func TestClusterScripts(t *testing.T) {
 		testscript.Run(t, testscript.Params{
 			Dir: "testdata/cluster", UpdateScripts: *update, RequireUniqueNames: true, Cmds: awaiting(c),
 			Setup: func(env *testscript.Env) error {
+				skipUnlessMainScript(env)
 				env.Setenv("BACKUPS", backups)
 				return connectScript(c, env)
 			},
 		})
 	})
+	t.Run("leases", func(t *testing.T) {
+		pg := servertest.StartPostgres(t)
+		testscript.Run(t, testscript.Params{
+			Dir: "testdata/leases", UpdateScripts: *update, RequireUniqueNames: true, Cmds: awaiting(c),
+			Setup: func(env *testscript.Env) error {
+				skipUnlessMainScript(env)
+				return leaseScript(c, pg, env)
+			},
+		})
+	})
 	t.Run("federation", func(t *testing.T) { // not parallel, because an issuer can be registered only once per cluster
+		testenv.Integration(t, manyProcesses)
 		f := newFederation(t, c)
 		testscript.Run(t, testscript.Params{
 			Dir: "testdata/federation", UpdateScripts: *update, RequireUniqueNames: true, Cmds: awaiting(c),
@@ -116,6 +128,7 @@ func TestClusterScripts(t *testing.T) {
 		})
 	})
 	t.Run("teams", func(t *testing.T) { // after the scripts that expect no vault to be delegated
+		testenv.Integration(t, manyProcesses)
 		f := newFederation(t, c)
 		testscript.Run(t, testscript.Params{
 			Files: []string{"testdata/teams.txt"},
@@ -126,21 +139,33 @@ func TestClusterScripts(t *testing.T) {
 		})
 	})
 	t.Run("config", func(t *testing.T) { // it delegates a vault too
+		testenv.Integration(t, manyProcesses)
 		testscript.Run(t, testscript.Params{
 			Files: []string{"testdata/config.txt"},
 			Setup: func(env *testscript.Env) error { return connectEngineer(c, env) },
 		})
 	})
-	t.Run("leases", func(t *testing.T) {
-		pg := servertest.StartPostgres(t)
-		testscript.Run(t, testscript.Params{
-			Dir: "testdata/leases", UpdateScripts: *update, RequireUniqueNames: true, Cmds: awaiting(c),
-			Setup: func(env *testscript.Env) error { return leaseScript(c, pg, env) },
+	for _, part := range []struct {
+		name string
+		test func(*testing.T, *apitest.Cluster)
+	}{{"long jobs", testLongJobs}, {"invisible", testInvisible}, {"terminal", testTerminal}} {
+		t.Run(part.name, func(t *testing.T) {
+			testenv.Integration(t, manyProcesses)
+			part.test(t, c)
 		})
-	})
-	t.Run("long jobs", func(t *testing.T) { testLongJobs(t, c) })
-	t.Run("invisible", func(t *testing.T) { testInvisible(t, c) })
-	t.Run("terminal", func(t *testing.T) { testTerminal(t, c) })
+	}
+}
+
+const manyProcesses = "CPU time for many runs of hizo"
+
+// skipUnlessMainScript limits `make test` to the scripts that store, inject, rotate, lease and
+// audit a secret. `make test-integration` runs all scripts, which takes over a minute of CPU time.
+func skipUnlessMainScript(env *testscript.Env) {
+	switch strings.TrimPrefix(filepath.Base(env.WorkDir), "script-") {
+	case "secrets", "run", "pipeline", "rotations", "leased", "audit":
+	default:
+		testenv.Integration(env.T().(testing.TB), manyProcesses)
+	}
 }
 
 // TestInitScripts covers a cluster's first node, from its bootstrap file to sealing and unsealing.

@@ -23,8 +23,9 @@ import (
 // IsIntegration reports whether integration tests are enabled (HIZO_TEST_INTEGRATION).
 func IsIntegration() bool { return os.Getenv("HIZO_TEST_INTEGRATION") != "" }
 
-// Integration skips the test if integration tests are disabled. The `needs` argument names the
-// external programs that the test requires, such as "redis-server".
+// Integration skips the test if integration tests are disabled. The `needs` argument names what
+// the test requires: a program such as "redis-server", or CPU time. CI always runs these tests,
+// whereas it runs _Slow tests only if it has time left.
 //
 // If HIZO_TEST_SKIPPED names a directory, Integration records each skip there, as an empty file
 // named after the top-level test. CI later uses these files to run only the skipped tests.
