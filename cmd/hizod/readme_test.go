@@ -51,6 +51,7 @@ func TestFirstWeek(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts a cluster")
 	}
+	testenv.Integration(t, "CPU time for many runs of hizo")
 	testenv.Programs(t, "python3")
 	dir := t.TempDir() // stands in for the cloned repository
 	bin, project := filepath.Join(dir, "bin"), filepath.Join(dir, "deploy/demo/quickstart")
