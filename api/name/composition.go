@@ -3,9 +3,10 @@ package name
 import (
 	"fmt"
 	"math"
-	"regexp"
 	"slices"
 	"strings"
+
+	"github.com/hizo/hizo/crypto/lazyregexp"
 )
 
 // Composition is a text with references in braces, such as
@@ -44,18 +45,18 @@ func HasReference(s string) bool {
 // HasMistypedReference reports whether s contains a text that resembles a reference but is none, such
 // as hizo:/ml/db#password. The text may be intended, so callers only warn.
 func HasMistypedReference(s string) bool {
-	return slices.ContainsFunc(almostReference.FindAllStringSubmatch(s, -1), func(m []string) bool {
+	return slices.ContainsFunc(almostReference().FindAllStringSubmatch(s, -1), func(m []string) bool {
 		return m[1] == "" && !HasReference(m[0])
 	})
 }
 
 // almostReference matches any spelling of a scheme. The first group marks a call of an OmegaConf
 // resolver. A volume such as hizo:/var/lib/hizo does not match, because it names no field.
-var almostReference = regexp.MustCompile(
+var almostReference = lazyregexp.New(
 	`(?i)(\$\{)?hizo([\w-]*://|[-_]?connect:/|([-_]?lease)?(:/*|//)[\w.-]+/[\w./-]+#)\w`)
 
 // almostBraced matches the start of a reference in braces, in any spelling.
-var almostBraced = regexp.MustCompile(`(?i)\{hizo[\w-]*(:/|//|:[\w.-]+/)`)
+var almostBraced = lazyregexp.New(`(?i)\{hizo[\w-]*(:/|//|:[\w.-]+/)`)
 
 // IsComposition reports whether s contains a reference but does not start with one. It does not
 // validate s.
@@ -71,13 +72,13 @@ func References(s string) (list []string) {
 	if beginsAsReference(s) {
 		return []string{s}
 	}
-	for _, m := range braced.FindAllStringSubmatch(s, -1) {
+	for _, m := range braced().FindAllStringSubmatch(s, -1) {
 		list = append(list, m[1])
 	}
 	return list
 }
 
-var braced = regexp.MustCompile(`\{(hizo(?:-lease)?://[^{}|]*)(\|[^{}]*)?\}`)
+var braced = lazyregexp.New(`\{(hizo(?:-lease)?://[^{}|]*)(\|[^{}]*)?\}`)
 
 // ParseComposition parses a Composition. A reference outside of braces is an error, because it
 // would never be replaced by its value. All errors wrap ErrNotCanonical. They never quote the text
@@ -89,13 +90,13 @@ func ParseComposition(s string) (Composition, error) {
 	if strings.Contains(s, EncryptedPrefix) {
 		return Composition{}, errComposedEncrypted
 	}
-	outline := func(s string) string { return braced.ReplaceAllLiteralString(s, "x") }
-	if rest := outline(s); HasReference(rest) || almostBraced.MatchString(rest) || !HasReference(s) ||
+	outline := func(s string) string { return braced().ReplaceAllLiteralString(s, "x") }
+	if rest := outline(s); HasReference(rest) || almostBraced().MatchString(rest) || !HasReference(s) ||
 		strings.Contains(s, "${hizo") {
 		return Composition{}, errUnresolved
 	}
 	c := Composition{Text: s}
-	for _, m := range braced.FindAllStringSubmatchIndex(s, maxParts+1) {
+	for _, m := range braced().FindAllStringSubmatchIndex(s, maxParts+1) {
 		p, err := parsePart(s[m[2]:m[3]])
 		if err != nil {
 			return Composition{}, err

@@ -1,10 +1,11 @@
 package name
 
 import (
-	"regexp"
 	"slices"
 	"strings"
 	"unicode"
+
+	"github.com/hizo/hizo/crypto/lazyregexp"
 )
 
 const (
@@ -14,7 +15,7 @@ const (
 	minElided = 8
 )
 
-var longWords = regexp.MustCompile(`[A-Za-z0-9]{8,}`) // at least minElided
+var longWords = lazyregexp.New(`[A-Za-z0-9]{8,}`) // at least minElided
 
 func looksRandom(word string) bool {
 	return len(word) >= minCredential && strings.ContainsFunc(word, unicode.IsDigit) &&
@@ -48,7 +49,7 @@ func ElideCredentials(message string, inputs []string) string {
 	if len(starts) == 0 {
 		return message
 	}
-	return longWords.ReplaceAllStringFunc(message, func(word string) string {
+	return longWords().ReplaceAllStringFunc(message, func(word string) string {
 		if starts[word[:minElided]] {
 			return word[:3] + "…"
 		}

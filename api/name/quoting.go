@@ -3,9 +3,10 @@ package name
 import (
 	"bytes"
 	"errors"
-	"regexp"
 	"strings"
 	"unicode/utf8"
+
+	"github.com/hizo/hizo/crypto/lazyregexp"
 )
 
 // Quoting is a function that escapes a value for one format, such as JSON, and appends the result
@@ -26,27 +27,27 @@ var Quotings = map[string]Quoting{
 const maxQuoted = 6
 
 var (
-	inURL       = regexp.MustCompile(`://[^\s"]*$`)
-	inAuthority = regexp.MustCompile(`://[^\s"/?#]*$`)
-	beforeHost  = regexp.MustCompile(`^[^\s"/?#]*@`)
-	isJSON      = regexp.MustCompile(`^\s*[{\[][\s{\[]*"`)
-	isLibpq     = regexp.MustCompile(`^\s*(host|hostaddr|port|dbname|user|password|service|sslmode)\s*=[^;&]*$`)
-	escaped     = regexp.MustCompile(`\\.`)
+	inURL       = lazyregexp.New(`://[^\s"]*$`)
+	inAuthority = lazyregexp.New(`://[^\s"/?#]*$`)
+	beforeHost  = lazyregexp.New(`^[^\s"/?#]*@`)
+	isJSON      = lazyregexp.New(`^\s*[{\[][\s{\[]*"`)
+	isLibpq     = lazyregexp.New(`^\s*(host|hostaddr|port|dbname|user|password|service|sslmode)\s*=[^;&]*$`)
+	escaped     = lazyregexp.New(`\\.`)
 )
 
 // quotingAt chooses the quoting for a value from the text that precedes and follows it.
 func quotingAt(before, after string) Quoting {
-	open := func(quote string) bool { return strings.Count(escaped.ReplaceAllString(before, ""), quote)%2 == 1 }
-	libpq := isLibpq.MatchString(before + after)
+	open := func(quote string) bool { return strings.Count(escaped().ReplaceAllString(before, ""), quote)%2 == 1 }
+	libpq := isLibpq().MatchString(before + after)
 	switch {
-	case inAuthority.MatchString(before) && !beforeHost.MatchString(after):
+	case inAuthority().MatchString(before) && !beforeHost().MatchString(after):
 		// the value is in the host part of a URL, so keep the separators of a host:port list
 		return percent(":,[]")
-	case inURL.MatchString(before):
+	case inURL().MatchString(before):
 		return Quotings["url"]
-	case isJSON.MatchString(before) && open(`"`):
+	case isJSON().MatchString(before) && open(`"`):
 		return jsonString
-	case isJSON.MatchString(before):
+	case isJSON().MatchString(before):
 		return Quotings["json"]
 	case libpq && !open("'") && strings.HasSuffix(strings.TrimSpace(before), "=") && (after == "" || after[0] == ' '):
 		return Quotings["libpq"]

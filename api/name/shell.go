@@ -1,12 +1,13 @@
 package name
 
 import (
-	"regexp"
 	"strings"
 	"unicode"
+
+	"github.com/hizo/hizo/crypto/lazyregexp"
 )
 
-var plainWord = regexp.MustCompile(`^[\w@%+:,./-][\w@%+=:,./-]*$`)
+var plainWord = lazyregexp.New(`^[\w@%+:,./-][\w@%+=:,./-]*$`)
 
 // shellQuotes escapes text for use inside single quotes. Backslashes are escaped too, because the
 // fish shell interprets them even inside single quotes.
@@ -24,7 +25,7 @@ func replaceInvisible(c rune) rune {
 // ShellWord quotes untrusted text, such as a group name, for a command that a user will paste into
 // a POSIX shell or fish. It replaces invisible characters.
 func ShellWord(s string) string {
-	if plainWord.MatchString(s) {
+	if plainWord().MatchString(s) {
 		return s
 	}
 	return "'" + shellQuotes.Replace(strings.Map(replaceInvisible, s)) + "'"

@@ -2,9 +2,10 @@ package name
 
 import (
 	"cmp"
-	"regexp"
 	"strconv"
 	"strings"
+
+	"github.com/hizo/hizo/crypto/lazyregexp"
 )
 
 // ConnectScheme is the prefix of every reference to an upstream.
@@ -40,7 +41,7 @@ const (
 	ConnectDriverPrefix = "postgresql+"
 )
 
-var connectField = regexp.MustCompile(
+var connectField = lazyregexp.New(
 	`^((url|host|port|pass|jdbc|basic_url|postgresql\+[a-z0-9_]{1,32})(:[1-9][0-9]*)?|socket|socket_url)$`)
 
 // ConnectReference tells a job how to reach the credential proxy for an upstream:
@@ -72,7 +73,7 @@ func ParseConnectReference(s string) (ConnectReference, error) {
 	if !named {
 		field = ConnectURL
 	}
-	ok = ok && connectField.MatchString(field)
+	ok = ok && connectField().MatchString(field)
 	field, digits, _ := strings.Cut(field, ":")
 	port, err := strconv.ParseUint(cmp.Or(digits, "0"), 10, 16)
 	if !ok || err != nil {

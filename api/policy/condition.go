@@ -2,7 +2,6 @@ package policy
 
 import (
 	"errors"
-	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -12,6 +11,8 @@ import (
 	"github.com/cedar-policy/cedar-go/x/exp/ast"
 	"github.com/cedar-policy/cedar-go/x/exp/schema"
 	"github.com/cedar-policy/cedar-go/x/exp/schema/validate"
+
+	"github.com/hizo/hizo/crypto/lazyregexp"
 )
 
 // MaxCondition bounds the text of a condition in bytes.
@@ -75,10 +76,10 @@ func ParseCondition(text string) (*Condition, error) {
 //
 // The pattern deliberately also matches inside string literals. Conditions are untrusted input from
 // team leads, so the check must not depend on tokenizing the text exactly as Cedar does.
-var hasOperator = regexp.MustCompile(`(^|[^A-Za-z_])has(\s|/[/*])`)
+var hasOperator = lazyregexp.New(`(^|[^A-Za-z_])has(\s|/[/*])`)
 
 func parseCondition(text string) (c *Condition, problem string, err error) {
-	if hasOperator.MatchString(text) {
+	if hasOperator().MatchString(text) {
 		return nil, "cannot use the operator has: write context.claims.hasTag(\"ref\")", nil
 	}
 	list, err := parse(conditionName, conditionHead+text+conditionTail)

@@ -1,9 +1,9 @@
 package policy
 
 import (
-	"regexp"
-
 	"github.com/cedar-policy/cedar-go/types"
+
+	"github.com/hizo/hizo/crypto/lazyregexp"
 )
 
 // Actions on upstreams, which are servers that jobs reach through a credential proxy. Their
@@ -64,7 +64,7 @@ func (r Request) direct() (list []Request) {
 // Other permits do not apply, because their conditions might exclude a secret. Applying them to
 // Connect would give access to that secret through an upstream.
 func (r *rule) coversConnect() bool {
-	return r.forbid || len(r.tree.Conditions) == 0 || upstreamWords.Match(r.policy.MarshalCedar())
+	return r.forbid || len(r.tree.Conditions) == 0 || upstreamWords().Match(r.policy.MarshalCedar())
 }
 
-var upstreamWords = regexp.MustCompile(`Hizo::Upstream\b|Hizo::Action::"connect"`)
+var upstreamWords = lazyregexp.New(`Hizo::Upstream\b|Hizo::Action::"connect"`)

@@ -3,7 +3,6 @@ package policy
 import (
 	"cmp"
 	"fmt"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -18,6 +17,7 @@ import (
 	"github.com/cedar-policy/cedar-go/x/exp/schema/validate"
 
 	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/crypto/lazyregexp"
 )
 
 // TextError lists what is wrong with the text of a policy.
@@ -198,14 +198,14 @@ func onlyUsers(scope ast.IsScopeNode) bool {
 // noAction is the message that the Cedar validator reports if no action fits a statement's scope.
 const noAction = "unable to find an applicable action given the policy scope constraints"
 
-var unknownType = regexp.MustCompile("^unrecognized entity type `([A-Za-z]+)`$")
+var unknownType = lazyregexp.New("^unrecognized entity type `([A-Za-z]+)`$")
 
 // addSuggestion appends a suggested fix to a validator message.
 func addSuggestion(message string) string {
 	if message == noAction {
 		return "no action fits such a principal and resource: inject is on a Secret, reveal for a User on a Secret, list is on a Vault, lease is on a LeaseRole, connect is on an Upstream"
 	}
-	return unknownType.ReplaceAllString(message, "$0: write Hizo::$1 if you mean ours")
+	return unknownType().ReplaceAllString(message, "$0: write Hizo::$1 if you mean ours")
 }
 
 // entities returns the entities that a statement names, including duplicates.
@@ -299,7 +299,7 @@ func parse(policy, text string) (cedar.PolicyList, error) {
 		return nil, textError(policy, whole.problemAt(offset,
 			fmt.Sprintf("nests brackets, unary operators or ifs more than %d deep", maxNesting)))
 	}
-	if at := chainedHas.FindStringIndex(code); at != nil {
+	if at := chainedHas().FindStringIndex(code); at != nil {
 		return nil, textError(policy, whole.problemAt(at[1]-1,
 			"has takes one attribute: instead of `x has a.b`, write `x has a && x.a has b`"))
 	}
@@ -322,14 +322,14 @@ func parse(policy, text string) (cedar.PolicyList, error) {
 
 var (
 	// chainedHas matches the shorthand `x has a.b`, which Hizo's policies do not support.
-	chainedHas = regexp.MustCompile(`(^|[^A-Za-z_])has\s+\w+\s*\.`)
+	chainedHas = lazyregexp.New(`(^|[^A-Za-z_])has\s+\w+\s*\.`)
 	// stringOrComment matches the strings and comments that cedar-go's scanner accepts.
-	stringOrComment = regexp.MustCompile(`(?s)"(?:\\.|[^"\\])*"|//[^\n]*|/\*.*?\*/`)
+	stringOrComment = lazyregexp.New(`(?s)"(?:\\.|[^"\\])*"|//[^\n]*|/\*.*?\*/`)
 )
 
 // blankLiterals replaces each byte of the strings and comments in a text with a space.
 func blankLiterals(text string) string {
-	return stringOrComment.ReplaceAllStringFunc(text, func(s string) string { return strings.Repeat(" ", len(s)) })
+	return stringOrComment().ReplaceAllStringFunc(text, func(s string) string { return strings.Repeat(" ", len(s)) })
 }
 
 // maxOperandDepth is the deepest nesting that is allowed within `is … in` and getTag.
@@ -411,21 +411,21 @@ type locator struct {
 }
 
 var (
-	position = regexp.MustCompile(` at (?:<input>:)?(\d+):(\d+)|^<input>:(\d+):(\d+): `)
-	wanted   = regexp.MustCompile(`exact got (.*) want (.*)$`)
-	quoted   = regexp.MustCompile("`([^`]+)`")
+	position = lazyregexp.New(` at (?:<input>:)?(\d+):(\d+)|^<input>:(\d+):(\d+): `)
+	wanted   = lazyregexp.New(`exact got (.*) want (.*)$`)
+	quoted   = lazyregexp.New("`([^`]+)`")
 )
 
 // syntax converts a parser error to a Problem, taking the position from the error's text.
 func (p locator) syntax(err error) Problem {
 	problem := Problem{Line: 1, Column: 1, Message: strings.TrimPrefix(err.Error(), "parser error: ")}
-	if at := position.FindStringSubmatch(problem.Message); at != nil {
+	if at := position().FindStringSubmatch(problem.Message); at != nil {
 		line, _ := strconv.Atoi(at[1] + at[3])
 		column, _ := strconv.Atoi(at[2] + at[4])
 		problem.Line, problem.Column = max(line, 1), max(column, 1)
 		problem.Message = strings.Replace(problem.Message, at[0], "", 1)
 	}
-	if got := wanted.FindStringSubmatch(problem.Message); got != nil {
+	if got := wanted().FindStringSubmatch(problem.Message); got != nil {
 		problem.Message = fmt.Sprintf("expected %q, got %q", got[2], got[1])
 		if got[1] == "" {
 			problem.Message = fmt.Sprintf("expected %q, got the end of the text", got[2])
@@ -438,7 +438,7 @@ func (p locator) syntax(err error) Problem {
 // positions, so this method searches the statement for the text that the message quotes. If that
 // fails, it uses the start of the statement.
 func (p locator) problem(message string) Problem {
-	for _, match := range quoted.FindAllStringSubmatch(message, -1) {
+	for _, match := range quoted().FindAllStringSubmatch(message, -1) {
 		if i := strings.Index(p.text[p.from:p.to], match[1]); i >= 0 {
 			return p.problemAt(p.from+i, message)
 		}

@@ -283,7 +283,7 @@ func (x *exchange) responseHeader(from http.Header) http.Header {
 			_ = x.reportMask(redact.Match{}) // never fails
 			continue
 		}
-		if x.dropDigests && digestHeader.MatchString(name) {
+		if x.dropDigests && digestHeader().MatchString(name) {
 			continue
 		}
 		header[name] = nil // an announced trailer has no value yet

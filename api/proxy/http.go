@@ -13,7 +13,6 @@ import (
 	"net"
 	"net/http"
 	"net/url"
-	"regexp"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -24,6 +23,7 @@ import (
 
 	"golang.org/x/net/http/httpguts"
 
+	"github.com/hizo/hizo/crypto/lazyregexp"
 	"github.com/hizo/hizo/crypto/secret"
 	"github.com/hizo/hizo/transport/outbound"
 )
@@ -37,10 +37,10 @@ var (
 	// httpMethods are the methods that the proxy can forward. TRACE is excluded because it would
 	// echo the API key, and CONNECT because it names another host.
 	httpMethods   = []string{"GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS"}
-	passPrefix    = regexp.MustCompile(`^[A-Za-z0-9_-]{0,32}$`)
-	parameterName = regexp.MustCompile(`^[\w.$\[\]-]+$`)
-	linksPath     = regexp.MustCompile(`^(/([^/*]*|\*))*(/\*\*)?$`)
-	methodName    = regexp.MustCompile(`(?i)^([\W_]+(http)?method|x.(http.)?method(.override)?)\b`)
+	passPrefix    = lazyregexp.New(`^[A-Za-z0-9_-]{0,32}$`)
+	parameterName = lazyregexp.New(`^[\w.$\[\]-]+$`)
+	linksPath     = lazyregexp.New(`^(/([^/*]*|\*))*(/\*\*)?$`)
+	methodName    = lazyregexp.New(`(?i)^([\W_]+(http)?method|x.(http.)?method(.override)?)\b`)
 )
 
 type httpAPI struct {
@@ -80,13 +80,13 @@ func newHTTP(o *options) Protocol {
 	o.require(h.parseAuth(o.text("auth", "bearer")), "auth",
 		"must be bearer, basic, header:NAME, header:NAME:SCHEME or query:NAME")
 	for path := range strings.FieldsFuncSeq(o.text("links", ""), func(r rune) bool { return r == ',' || r == ' ' }) {
-		o.require(linksPath.MatchString(path), "links", `must list paths, such as "/index/**, /jobs/*"`)
+		o.require(linksPath().MatchString(path), "links", `must list paths, such as "/index/**, /jobs/*"`)
 		h.links = append(h.links, httpRule{"*", path})
 	}
 	if field := o.text("field", ""); field != "" {
 		h.keyFields = []string{field}
 	}
-	o.require(passPrefix.MatchString(h.prefix), "pass_prefix", "must be at most 32 letters, digits, - and _")
+	o.require(passPrefix().MatchString(h.prefix), "pass_prefix", "must be at most 32 letters, digits, - and _")
 	o.require(h.checkPath == "" || h.checkPath[0] == '/', "check", "must begin with /")
 	const example = `"POST /chat/completions, GET /models/**"`
 	for _, text := range o.list("allow", example) {
@@ -114,7 +114,7 @@ func (h *httpAPI) parseAuth(auth string) bool {
 		h.scheme, h.basicAuth = "Basic ", true
 	case "query":
 		h.parameter = name
-		return parameterName.MatchString(name)
+		return parameterName().MatchString(name)
 	case "header":
 		name, h.scheme, _ = strings.Cut(name, ":")
 		if h.scheme = strings.TrimSpace(h.scheme); h.scheme != "" && !strings.HasSuffix(h.scheme, "=") {

@@ -8,15 +8,16 @@ import (
 	"fmt"
 	"io"
 	"net/http"
-	"regexp"
 	"strings"
 
 	"github.com/hizo/hizo/api/proxy/internal/redact"
 
+	"github.com/hizo/hizo/crypto/lazyregexp"
 	"github.com/hizo/hizo/crypto/secret"
 )
 
-var credentialPath = regexp.MustCompile(`(?i)(\b|_)(tokens?|(api)?keys?|oauth2?|credentials?|secrets?|password|sessions?|login|sts|iam|admin)(\b|_)`)
+var credentialPath = lazyregexp.New(
+	`(?i)(\b|_)(tokens?|(api)?keys?|oauth2?|credentials?|secrets?|password|sessions?|login|sts|iam|admin)(\b|_)`)
 
 func (h *httpAPI) Check(ctx context.Context, fields map[string]secret.Bytes) ([]Finding, error) {
 	ctx, cancel := context.WithTimeout(ctx, 2*loginTimeout)
@@ -66,7 +67,7 @@ func (h *httpAPI) Check(ctx context.Context, fields map[string]secret.Bytes) ([]
 		warn(strings.Trim(r.path, "/*") == "" && r.path != "/" ||
 			strings.HasSuffix(r.path, "**") && r.method != "GET" && r.method != "HEAD",
 			"%s %s also allows paths that create or show credentials, if the server has any there. List the paths that jobs need.", r.method, r.path)
-		warn(credentialPath.MatchString(r.path),
+		warn(credentialPath().MatchString(r.path),
 			"By its name, %s %s may give a job a credential of its own, or replace this one.", r.method, r.path)
 	}
 	return append(found,

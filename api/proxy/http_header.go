@@ -3,10 +3,11 @@ package proxy
 import (
 	"maps"
 	"net/http"
-	"regexp"
 	"slices"
 	"strings"
 	"unicode"
+
+	"github.com/hizo/hizo/crypto/lazyregexp"
 )
 
 // This file decides which headers the proxy forwards.
@@ -25,13 +26,13 @@ var (
 	}
 	// forwardingHeader matches the request headers that are removed because they describe another
 	// proxy.
-	forwardingHeader = regexp.MustCompile(`^((X-)?Forwarded(-.*)?|X-Envoy-.*|X-Host|X-Real-Ip|Proxy)$`)
+	forwardingHeader = lazyregexp.New(`^((X-)?Forwarded(-.*)?|X-Envoy-.*|X-Host|X-Real-Ip|Proxy)$`)
 	// encodingHeader matches request headers that the proxy removes. They could make the server
 	// encode the response in a way that hides the API key from the proxy's search.
-	encodingHeader = regexp.MustCompile(`^(.*Accept-Encoding|Accept-Charset|Request-Range|Sec-Websocket-Extensions)$`)
+	encodingHeader = lazyregexp.New(`^(.*Accept-Encoding|Accept-Charset|Request-Range|Sec-Websocket-Extensions)$`)
 	// searchedCharset matches the lowercase charset parameter of each charset in which the proxy
 	// can detect the API key.
-	searchedCharset = regexp.MustCompile(`charset="?(utf-?(8|16|32)|us-ascii|iso-8859-)`)
+	searchedCharset = lazyregexp.New(`charset="?(utf-?(8|16|32)|us-ascii|iso-8859-)`)
 	// overrideHeaders are the prefixes of headers that make some servers use another method, path
 	// or user. The proxy rejects a request that has one of these headers. Just removing the header
 	// would make the request do something other than what the job asked for.
@@ -79,7 +80,7 @@ func (h *httpAPI) requestHeader(from http.Header, job Job) http.Header {
 	maps.DeleteFunc(header, func(name string, values []string) bool {
 		plain := normalizeHeader(name)
 		value := strings.Join(values, ",")
-		return plain == own || forwardingHeader.MatchString(plain) || hasPrefix(plain, overrideHeaders) ||
+		return plain == own || forwardingHeader().MatchString(plain) || hasPrefix(plain, overrideHeaders) ||
 			hidesKey(name, value) || job.Pass != "" && strings.Contains(value, job.Pass)
 	})
 	return header
@@ -89,7 +90,7 @@ func (h *httpAPI) requestHeader(from http.Header, job Job) http.Header {
 // proxy cannot detect the API key in it.
 func hidesKey(name, value string) bool {
 	plain := normalizeHeader(name)
-	return encodingHeader.MatchString(plain) ||
+	return encodingHeader().MatchString(plain) ||
 		plain != name && slices.Contains(rangeHeaders, plain) || // only the usual spelling is widened
-		plain == "Accept" && strings.Contains(searchedCharset.ReplaceAllString(strings.ToLower(value), ""), "charset")
+		plain == "Accept" && strings.Contains(searchedCharset().ReplaceAllString(strings.ToLower(value), ""), "charset")
 }

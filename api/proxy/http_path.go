@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"net/http"
 	"net/url"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -12,11 +11,13 @@ import (
 	"unicode/utf8"
 
 	"golang.org/x/text/unicode/norm"
+
+	"github.com/hizo/hizo/crypto/lazyregexp"
 )
 
 var (
 	// escapeSequence matches a percent-encoded byte, and the %uXXXX form that IIS accepts.
-	escapeSequence = regexp.MustCompile(`%([[:xdigit:]]{2}|[uU][[:xdigit:]]{4})`)
+	escapeSequence = lazyregexp.New(`%([[:xdigit:]]{2}|[uU][[:xdigit:]]{4})`)
 	// overlongUTF8 lists the leading bytes of overlong UTF-8 encodings of ASCII characters. These
 	// encodings are invalid, but some servers decode them.
 	overlongUTF8 = []string{"\xc0", "\xc1", "\xe0\x80", "\xf0\x80", "\xf8\x80", "\xfc\x80"}
@@ -43,7 +44,7 @@ func requestPath(r *http.Request) string {
 
 // unescapeLeniently decodes the valid escape sequences in s, and keeps other percent signs.
 func unescapeLeniently(s string) string {
-	return escapeSequence.ReplaceAllStringFunc(s, func(sequence string) string {
+	return escapeSequence().ReplaceAllStringFunc(s, func(sequence string) string {
 		n, _ := strconv.ParseUint(strings.TrimLeft(sequence, "%uU"), 16, 16) // the pattern has checked the digits
 		if len(sequence) == len("%00") {
 			return string([]byte{byte(n)})
@@ -123,7 +124,7 @@ func isUnambiguousPath(path string) bool {
 func overridesMethod(query string) bool {
 	for pair := range strings.FieldsFuncSeq(query, func(r rune) bool { return r == '&' || r == ';' }) {
 		escaped, _, _ := strings.Cut(pair, "=")
-		if methodName.MatchString(unescapeLeniently(escaped)) {
+		if methodName().MatchString(unescapeLeniently(escaped)) {
 			return true
 		}
 	}

@@ -9,9 +9,10 @@ import (
 	"io"
 	"net/http"
 	"path"
-	"regexp"
 	"slices"
 	"strings"
+
+	"github.com/hizo/hizo/crypto/lazyregexp"
 )
 
 // This file rewrites links in responses that point to the upstream server. A job that followed such
@@ -29,20 +30,20 @@ const (
 var (
 	// knownLinkPaths matches the request paths whose responses are known to contain links: the
 	// pages of a Python package index, and Anthropic's message batches.
-	knownLinkPaths = regexp.MustCompile(`/\+?simple/([^/]+/)?$|/v1/messages/batches(/[^/]+(/cancel)?)?$`)
+	knownLinkPaths = lazyregexp.New(`/\+?simple/([^/]+/)?$|/v1/messages/batches(/[^/]+(/cancel)?)?$`)
 	// slashlessIndex matches the path of an HTML page of a Python package index when the trailing
 	// slash is omitted.
-	slashlessIndex = regexp.MustCompile(`/\+?simple(/[^/]+)?$`)
+	slashlessIndex = lazyregexp.New(`/\+?simple(/[^/]+)?$`)
 	// pypiJSON matches a project or a release in PyPI's JSON API.
-	pypiJSON = regexp.MustCompile(`/pypi(/[^/]+){1,2}/json/?$`)
+	pypiJSON = lazyregexp.New(`/pypi(/[^/]+){1,2}/json/?$`)
 	// inline matches a Content-Disposition that is not an attachment (RFC 6266, section 4.2).
-	inline = regexp.MustCompile(`(?i)^(inline\s*(;|$)|$)`)
+	inline = lazyregexp.New(`(?i)^(inline\s*(;|$)|$)`)
 
-	linkOrigin = regexp.MustCompile(`(?i)^(?:https?:)?//([^/?#]*)`)
-	headerLink = regexp.MustCompile(`<[^<>]*>`)
-	htmlLink   = regexp.MustCompile(`(?i)(\s(?:href|src|action)\s*=\s*)("[^"]*|'[^']*|[^\s"'>]+)`)
+	linkOrigin = lazyregexp.New(`(?i)^(?:https?:)?//([^/?#]*)`)
+	headerLink = lazyregexp.New(`<[^<>]*>`)
+	htmlLink   = lazyregexp.New(`(?i)(\s(?:href|src|action)\s*=\s*)("[^"]*|'[^']*|[^\s"'>]+)`)
 	// linkField matches the end of the name of a JSON field that holds a link.
-	linkField = regexp.MustCompile(`(?i)(url|uri|href|link|next|prev|previous)"$`)
+	linkField = lazyregexp.New(`(?i)(url|uri|href|link|next|prev|previous)"$`)
 )
 
 // localLink rewrites a link from the upstream server so that it points to the proxy. `root` is the
@@ -53,7 +54,7 @@ func (x *exchange) localLink(link, root string) string {
 		return strings.TrimSuffix(strings.TrimSuffix(strings.ToLower(host), ":443"), ":80")
 	}
 	origin, target := "", link
-	if m := linkOrigin.FindStringSubmatch(link); m != nil && plainHost(m[1]) == plainHost(x.base.Host) {
+	if m := linkOrigin().FindStringSubmatch(link); m != nil && plainHost(m[1]) == plainHost(x.base.Host) {
 		origin, target = "http://"+x.localHost(), link[len(m[0]):]
 	} else if m != nil || !strings.HasPrefix(link, "/") {
 		return link
@@ -92,7 +93,7 @@ func (x *exchange) rewriteHeader(name, value string) string {
 		}
 		return x.localLink(value, x.root)
 	case "Link":
-		return headerLink.ReplaceAllStringFunc(value, func(link string) string {
+		return headerLink().ReplaceAllStringFunc(value, func(link string) string {
 			return "<" + x.localLink(link[1:len(link)-1], x.root) + ">"
 		})
 	}
@@ -107,14 +108,14 @@ func (x *exchange) linkRewriter(resp *http.Response) func(to io.Writer, from io.
 	isHTML := media == "text/html" || strings.HasSuffix(media, "+html") || media == "application/xhtml+xml"
 	switch {
 	case !isJSON && !isHTML, resp.StatusCode/100 != 2, resp.StatusCode == http.StatusPartialContent,
-		!inline.MatchString(resp.Header.Get("Content-Disposition")):
+		!inline().MatchString(resp.Header.Get("Content-Disposition")):
 		return nil
 	case media == lfsType && x.in.Method == http.MethodPost:
 		// Put the job's proxy password in the link's path. It can't go in the Authorization header,
 		// because git-lfs replaces that header with the one that the server supplies.
 		root = strings.TrimSuffix("/"+x.job.Pass, "/")
 	case strings.HasPrefix(media, pypiType), isHTML && strings.Contains(x.in.Header.Get("Accept"), pypiType):
-	case isJSON && pypiJSON.MatchString(x.out.URL.Path):
+	case isJSON && pypiJSON().MatchString(x.out.URL.Path):
 	case !x.hasLinks(resp, isHTML):
 		return nil
 	}
@@ -132,7 +133,7 @@ func (x *exchange) hasLinks(resp *http.Response, isHTML bool) bool {
 		(resp.Header.Get("Accept-Ranges") == "bytes" ||
 			strings.Contains(strings.ToLower(resp.Header.Get("Content-Disposition")), "filename") ||
 			slices.Contains([]string{".json", ".html", ".htm", ".xhtml", ".ipynb"}, strings.ToLower(path.Ext(x.path))))
-	known := knownLinkPaths.MatchString(x.out.URL.Path) || isHTML && slashlessIndex.MatchString(x.out.URL.Path)
+	known := knownLinkPaths().MatchString(x.out.URL.Path) || isHTML && slashlessIndex().MatchString(x.out.URL.Path)
 	return !isFile && known || slices.ContainsFunc(x.links, func(r httpRule) bool {
 		return r.allows(x.in.Method, cmp.Or(x.path, "/")) && !(isFile && strings.HasSuffix(r.path, "*"))
 	})
@@ -176,7 +177,7 @@ func rewriteJSON(to io.Writer, from io.Reader, local func(string) string) error 
 		isLink := !afterEscape && (bytes.HasPrefix(piece, []byte("http")) ||
 			inLinkField && (bytes.HasPrefix(piece, []byte("/")) || bytes.HasPrefix(piece, []byte(`\/`))))
 		inLinkField = afterName && string(bytes.Join(bytes.Fields(piece), nil)) == `:"`
-		afterName = linkField.Match(piece[max(0, len(piece)-len(`previous"`)):])
+		afterName = linkField().Match(piece[max(0, len(piece)-len(`previous"`)):])
 		afterEscape = len(piece) == 0 || bytes.HasSuffix(piece, []byte(`\"`))
 		var link string
 		if !isLink || json.Unmarshal(append([]byte{'"'}, piece...), &link) != nil || local(link) == link {
@@ -195,7 +196,7 @@ func rewriteHTML(to io.Writer, from io.Reader, local func(string) string) error 
 	return rewritePieces(to, from, '>', func(piece []byte) []byte {
 		var out []byte
 		copied := 0
-		for _, m := range htmlLink.FindAllSubmatchIndex(piece, -1) {
+		for _, m := range htmlLink().FindAllSubmatchIndex(piece, -1) {
 			start, end := m[4], m[5]
 			if piece[start] == '"' || piece[start] == '\'' {
 				start++

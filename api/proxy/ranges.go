@@ -10,11 +10,11 @@ import (
 	"math"
 	"mime"
 	"net/http"
-	"regexp"
 	"strconv"
 	"strings"
 
 	"github.com/hizo/hizo/api/proxy/internal/redact"
+	"github.com/hizo/hizo/crypto/lazyregexp"
 )
 
 // This file serves range requests (RFC 9110, section 14). A job could try to extract the API key
@@ -28,11 +28,11 @@ var (
 	// digestHeader matches the headers that contain a checksum of the response body. The checksum
 	// of a short range would reveal the range's bytes. ETag is not included: it is the same for all
 	// ranges (RFC 9110, section 15.3.7), and clients need it to detect that a file has changed.
-	digestHeader = regexp.MustCompile(
+	digestHeader = lazyregexp.New(
 		`(?i)^(Content-MD5|(Content-|Repr-)?Digest|X-Ms-Content-Crc64|X-Amz-Checksum-.*)$`)
 
-	singleRange  = regexp.MustCompile(`^bytes=(\d{0,18})-(\d{0,18})$`)
-	contentRange = regexp.MustCompile(`(?i)^\s*bytes[ =]\s*(\d{1,18})-(\d{1,18})/(\d{1,18}|\*)\s*$`)
+	singleRange  = lazyregexp.New(`^bytes=(\d{0,18})-(\d{0,18})$`)
+	contentRange = lazyregexp.New(`(?i)^\s*bytes[ =]\s*(\d{1,18})-(\d{1,18})/(\d{1,18}|\*)\s*$`)
 
 	errRange = unsafeError("the server does not return the bytes around this range, " +
 		"which the broker must search for the credential: request the whole file")
@@ -60,7 +60,7 @@ type part struct {
 }
 
 func parseContentRange(value string) (p part, ok bool) {
-	m := contentRange.FindStringSubmatch(value)
+	m := contentRange().FindStringSubmatch(value)
 	if m == nil {
 		return p, false
 	}
@@ -79,7 +79,7 @@ func number(digits string, otherwise int64) int64 {
 // returns the new header value, and a function that computes the originally requested range from
 // the file's size. ok is false if the header is not a single byte range.
 func widenRange(values []string, margin int64) (widened string, want func(size int64) span, ok bool) {
-	m := singleRange.FindStringSubmatch(strings.Join(values, ","))
+	m := singleRange().FindStringSubmatch(strings.Join(values, ","))
 	if m == nil {
 		return "", nil, false
 	}
@@ -307,7 +307,7 @@ func (x *exchange) copyMultipart(to io.Writer, name string, resp *http.Response)
 		case inHeader && strings.EqualFold(field, "Content-Range"):
 			next, hasRange = parseContentRange(value)
 		case !inHeader && text != "" && text != boundary+"--", inHeader && text == "" && !hasRange,
-			digestHeader.MatchString(field):
+			digestHeader().MatchString(field):
 			return errRange
 		}
 		if _, err := to.Write(line); err != nil || readErr == io.EOF {

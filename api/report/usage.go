@@ -4,12 +4,12 @@ import (
 	"cmp"
 	"fmt"
 	"maps"
-	"regexp"
 	"slices"
 	"strings"
 	"time"
 
 	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/crypto/lazyregexp"
 )
 
 // tally sums up audit records by resource, principal and action, so that its size does not depend on
@@ -110,13 +110,13 @@ func withVersion(r *hizov1.AuditRecord) string {
 }
 
 // roleVault finds the vault in the detail of a role change, such as "role Writer in ml/keys".
-var roleVault = regexp.MustCompile(`\brole \w+ in ([^/:; ]+)`)
+var roleVault = lazyregexp.New(`\brole \w+ in ([^/:; ]+)`)
 
 // concernsVault reports whether a record is about the vault itself, or about one of its objects
 // whose names do not begin with the vault's name.
 func concernsVault(r *hizov1.AuditRecord, vault string) bool {
 	if strings.HasPrefix(r.GetAction(), "role.") {
-		if m := roleVault.FindStringSubmatch(r.GetDetail()); m != nil && m[1] == vault {
+		if m := roleVault().FindStringSubmatch(r.GetDetail()); m != nil && m[1] == vault {
 			return true
 		}
 	}

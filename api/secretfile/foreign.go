@@ -16,6 +16,7 @@ import (
 
 	"github.com/hizo/hizo/api/encryptedvar"
 	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/crypto/lazyregexp"
 )
 
 // foreign describes ciphertext or a reference that another tool writes into a file in place of the
@@ -86,12 +87,8 @@ var (
 	})
 	// placeholder matches text that looks like a template placeholder. Such text can also be a real
 	// value.
-	placeholder = sync.OnceValue(func() *regexp.Regexp {
-		return regexp.MustCompile(`\$\{.+\}|\{\{.+\}\}|<%=.+%>|^(<[\w-]+>|\[secret\])$`)
-	})
-	sopsMAC = sync.OnceValue(func() *regexp.Regexp {
-		return regexp.MustCompile(`(sops_mac|\bmac)"?\s*[:=]\s*"?ENC\[AES256_GCM,`)
-	})
+	placeholder = lazyregexp.New(`\$\{.+\}|\{\{.+\}\}|<%=.+%>|^(<[\w-]+>|\[secret\])$`)
+	sopsMAC     = lazyregexp.New(`(sops_mac|\bmac)"?\s*[:=]\s*"?ENC\[AES256_GCM,`)
 )
 
 // CheckFile returns an error if another tool has encrypted the file. The error names the command

@@ -9,13 +9,13 @@ import (
 	"fmt"
 	"io"
 	"maps"
-	"regexp"
 	"slices"
 	"strings"
 	"unicode/utf8"
 
 	"github.com/hizo/hizo/api/dotenv"
 	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/crypto/lazyregexp"
 )
 
 // File is the parsed content of a secrets file.
@@ -32,10 +32,10 @@ type File struct {
 var (
 	// looksDotenv matches text that starts with an assignment. The assignment may be preceded by
 	// comments, names without a value, and [section] lines.
-	looksDotenv = regexp.MustCompile(
+	looksDotenv = lazyregexp.New(
 		`^(\s*(#.*|(export\s+)?\w[\w.-]*\s*|\[[\w.-]+\]\s*)\n)*\s*(export\s+)?[^\s:#"'{\[=]+\s*=`)
-	looksJSON = regexp.MustCompile(`^\s*[{\[]`)
-	looksCSV  = regexp.MustCompile(`^Key,Value\r?\n`)
+	looksJSON = lazyregexp.New(`^\s*[{\[]`)
+	looksCSV  = lazyregexp.New(`^Key,Value\r?\n`)
 )
 
 // Source describes a file that is to be imported.
@@ -113,11 +113,11 @@ func (src Source) parse(text []byte, manifests bool) (*File, error) {
 	var docs []json.RawMessage
 	var err error
 	switch {
-	case src.Format == "env", auto && looksDotenv.Match(body):
+	case src.Format == "env", auto && looksDotenv().Match(body):
 		f.Format, err = "env", f.dotenv(text, src)
-	case auto && looksCSV.Match(body):
+	case auto && looksCSV().Match(body):
 		f.Format, err = "Infisical", f.csv(body)
-	case src.Format == "json", auto && looksJSON.Match(body):
+	case src.Format == "json", auto && looksJSON().Match(body):
 		f.Format = "json"
 		docs, err = documents(body)
 	default:

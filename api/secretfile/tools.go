@@ -7,7 +7,8 @@ import (
 	"fmt"
 	"regexp"
 	"strings"
-	"sync"
+
+	"github.com/hizo/hizo/crypto/lazyregexp"
 )
 
 // recognize returns the name of the tool that exported a JSON document, or "" if the document holds
@@ -114,7 +115,7 @@ func (f *File) pulumi(doc []byte) error {
 		if value == nil {
 			return fmt.Errorf("the export lacks the value of %s: export it with `%s`", key, pulumiCommand)
 		}
-		return f.addJSON("", f.rename(key, notInVariable), value)
+		return f.addJSON("", f.rename(key, notInVariable()), value)
 	})
 }
 
@@ -209,17 +210,14 @@ func (f *File) onePassword(doc []byte, several bool) error {
 		if labels[v.Label] > 1 && v.Section.Label != "" {
 			label = v.Section.Label + " " + label
 		}
-		err = cmp.Or(err, f.add(path, f.rename(label, notInVariable), []byte(*v.Value), false))
+		err = cmp.Or(err, f.add(path, f.rename(label, notInVariable()), []byte(*v.Value), false))
 	}
 	return err
 }
 
 var (
-	notInVariable = regexp.MustCompile(`\W+`)
-	// compiled on first use, because the Unicode classes would slow down every start of hizo
-	notInPath = sync.OnceValue(func() *regexp.Regexp {
-		return regexp.MustCompile(`[^\pL\pN/_.+=:,-]+`)
-	})
+	notInVariable = lazyregexp.New(`\W+`)
+	notInPath     = lazyregexp.New(`[^\pL\pN/_.+=:,-]+`)
 )
 
 // pathOf returns the Hizo path for a secret that another tool exported under the given title. If

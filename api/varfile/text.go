@@ -1,18 +1,18 @@
 package varfile
 
 import (
-	"regexp"
 	"slices"
 	"strings"
 
 	"github.com/hizo/hizo/api/encryptedvar"
 	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/crypto/lazyregexp"
 )
 
 var (
 	// ciphertext requires some digits, so that it skips prose such as "hizo:v1:…".
-	ciphertext = regexp.MustCompile(encryptedvar.Prefix + `[\w-]{16,}`)
-	word       = regexp.MustCompile(`\w[\w-]*`)
+	ciphertext = lazyregexp.New(encryptedvar.Prefix + `[\w-]{16,}`)
+	word       = lazyregexp.New(`\w[\w-]*`)
 )
 
 // nearby is how many bytes before and after a ciphertext are searched for its variable's name.
@@ -41,8 +41,8 @@ func spellings(keys ...string) (names []string) {
 // ciphertext and the two after it.
 func (f *finder) rest() error {
 	// Hide the ciphertexts, so that their digits are not taken for words.
-	blank := ciphertext.ReplaceAllStringFunc(f.text, func(s string) string { return strings.Repeat(" ", len(s)) })
-	for _, m := range ciphertext.FindAllStringIndex(f.text, -1) {
+	blank := ciphertext().ReplaceAllStringFunc(f.text, func(s string) string { return strings.Repeat(" ", len(s)) })
+	for _, m := range ciphertext().FindAllStringIndex(f.text, -1) {
 		if slices.ContainsFunc(f.found, func(v Value) bool { return v.start == m[0] }) {
 			continue
 		}
@@ -51,9 +51,9 @@ func (f *finder) rest() error {
 		if err != nil {
 			return &Error{Line: line, Reason: err.Error()}
 		}
-		before := word.FindAllString(blank[max(0, m[0]-nearby):m[0]], -1)
+		before := word().FindAllString(blank[max(0, m[0]-nearby):m[0]], -1)
 		slices.Reverse(before)
-		after := word.FindAllString(blank[m[1]:min(len(blank), m[1]+nearby)], 2)
+		after := word().FindAllString(blank[m[1]:min(len(blank), m[1]+nearby)], 2)
 		words := append(before[:min(3, len(before))], after...)
 		// Try the words in upper case first, because each wrong name is a failure in the audit log.
 		upper := slices.DeleteFunc(slices.Clone(words), func(w string) bool { return w != strings.ToUpper(w) })

@@ -130,7 +130,7 @@ type entry struct {
 func (f *finder) add(e entry) error {
 	value, variable := e.value, e.key
 	if n, rest, ok := strings.Cut(value, "="); ok && encryptedvar.Is(rest) {
-		if word.FindString(n) != n || strings.Contains(rest, " ") {
+		if word().FindString(n) != n || strings.Contains(rest, " ") {
 			return nil // part of a longer text, which finder.rest searches
 		}
 		variable, value = n, rest

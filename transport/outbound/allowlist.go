@@ -6,10 +6,11 @@ import (
 	"fmt"
 	"net"
 	"net/netip"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
+
+	"github.com/hizo/hizo/crypto/lazyregexp"
 )
 
 // Allowlist limits what the work for one vault can use outside the cluster. The zero value allows
@@ -38,7 +39,7 @@ func isNetworkEntry(s string) bool {
 }
 
 var (
-	entryName = regexp.MustCompile(`^[!-~]+$`) // compiling {1,512} would add 2 ms to each start of hizo
+	entryName = lazyregexp.New(`^[!-~]+$`)
 	errEntry  = errors.New("write a network such as 10.7.0.0/16, an IP address, HOST:PORT, command:NAME or " +
 		"audience:NAME, without wildcards")
 )
@@ -46,7 +47,7 @@ var (
 // ParseEntry validates an entry of an Allowlist, and returns its canonical form.
 func ParseEntry(text string) (string, error) {
 	if !isNetworkEntry(text) {
-		if _, name, _ := strings.Cut(text, ":"); !entryName.MatchString(name) || len(name) > 512 || name == "*" {
+		if _, name, _ := strings.Cut(text, ":"); !entryName().MatchString(name) || len(name) > 512 || name == "*" {
 			return "", errEntry
 		}
 		return text, nil
@@ -66,8 +67,8 @@ func ParseEntry(text string) (string, error) {
 		return netip.AddrPortFrom(ip.Unmap(), uint16(port)).String(), nil
 	}
 	entry := fmt.Sprint(host, ":", port)
-	if len(host) > 253 || !hostName.MatchString(host) || !isNetworkEntry(entry) ||
-		host != "localhost" && localName.MatchString(host) {
+	if len(host) > 253 || !hostName().MatchString(host) || !isNetworkEntry(entry) ||
+		host != "localhost" && localName().MatchString(host) {
 		return "", errEntry
 	}
 	return entry, nil

@@ -14,12 +14,13 @@ import (
 	"net/netip"
 	"net/url"
 	"os"
-	"regexp"
 	"strings"
 	"time"
 
 	"golang.org/x/net/http/httpproxy"
 	"golang.org/x/net/proxy"
+
+	"github.com/hizo/hizo/crypto/lazyregexp"
 )
 
 // Route names the environment variable that selects the forward proxy of a connection. The
@@ -51,11 +52,11 @@ func (r Route) IfTLS(config *tls.Config) Route {
 }
 
 var (
-	hostName = regexp.MustCompile(`^[\w.-]+$`)
+	hostName = lazyregexp.New(`^[\w.-]+$`)
 	// localName matches host names that a proxy could resolve to its own host. These are localhost
 	// (RFC 6761, section 6.3), and numeric hosts such as 127.1 and 0x7f000001. Go does not parse
 	// the numeric forms as IP addresses, but a proxy's resolver may (inet_aton).
-	localName = regexp.MustCompile(`(?i)(^|\.)(localhost|\d+|0x[\da-f]*)\.?$`)
+	localName = lazyregexp.New(`(?i)(^|\.)(localhost|\d+|0x[\da-f]*)\.?$`)
 )
 
 // For returns r if a connection to address (HOST:PORT) should use r's proxy, and Direct otherwise.
@@ -70,7 +71,7 @@ func (r Route) For(address string) Route {
 		return Direct
 	}
 	if ip, err := netip.ParseAddr(host); err == nil && (ip.Zone() != "" || ip.IsUnspecified()) ||
-		err != nil && (!hostName.MatchString(host) || localName.MatchString(host)) {
+		err != nil && (!hostName().MatchString(host) || localName().MatchString(host)) {
 		return Direct
 	}
 	choose := (&httpproxy.Config{HTTPSProxy: "any", NoProxy: getenv("NO_PROXY")}).ProxyFunc()
@@ -272,7 +273,7 @@ func openTunnel(ctx context.Context, route Route, address string) (conn net.Conn
 	return conn, nil
 }
 
-var statusLine = regexp.MustCompile(`^HTTP/1\.\d (\d{3})\s`)
+var statusLine = lazyregexp.New(`^HTTP/1\.\d (\d{3})\s`)
 
 // requestTunnel sends CONNECT (RFC 9110, section 9.3.6) with Basic authentication, and reads the
 // response.
@@ -295,7 +296,7 @@ func requestTunnel(conn net.Conn, user *url.Userinfo, address string) error {
 			return fmt.Errorf("no response to CONNECT: %w", err)
 		}
 	}
-	switch status := statusLine.FindSubmatch(head); {
+	switch status := statusLine().FindSubmatch(head); {
 	case status == nil:
 		return errors.New("its response is not HTTP")
 	case string(status[1]) == "407":

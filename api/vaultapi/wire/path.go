@@ -3,11 +3,11 @@ package wire
 import (
 	"context"
 	"net/http"
-	"regexp"
 	"slices"
 	"strings"
 
 	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/crypto/lazyregexp"
 )
 
 // This file maps Vault's mounts to Hizo's vaults. Hizo stores no mount table: the first segment of
@@ -137,13 +137,13 @@ func (r Request) CheckUnambiguous(ctx context.Context, isSecret, isFolder Exists
 
 // otherEndpoint matches a mount's settings, and common reads of Vault's other secrets engines.
 // Names that are also common in KV paths, such as keys/NAME, match only below an engine's name.
-var otherEndpoint = regexp.MustCompile(`/(config|(creds|static-creds?|static-roles|sts)/[^/]+)$|` +
+var otherEndpoint = lazyregexp.New(`/(config|(creds|static-creds?|static-roles|sts)/[^/]+)$|` +
 	`(^|/)(aws|database|pki|ssh|totp|transit)/(ca|certs?|code|config|crl|export|issuers?|keys|roles)(/|$)`)
 
 // Missing returns the error for a KV version 1 request that found nothing. It is NotFound, unless
 // the client probably meant an endpoint that Hizo does not have.
 func (r Request) Missing() *Error {
-	if otherEndpoint.MatchString(r.Path) {
+	if otherEndpoint().MatchString(r.Path) {
 		return Invalid("no such secret, or an unsupported path: Hizo has no secrets engine other than KV, " +
 			"and has settings only at VAULT/config")
 	}

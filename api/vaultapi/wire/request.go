@@ -3,16 +3,17 @@ package wire
 import (
 	"net/http"
 	"net/url"
-	"regexp"
 	"strconv"
 	"strings"
+
+	"github.com/hizo/hizo/crypto/lazyregexp"
 )
 
 // MethodList is the nonstandard HTTP method that Vault uses for listing.
 const MethodList = "LIST"
 
 // javaClient matches the User-Agent of the HTTP libraries that Spring Vault can use.
-var javaClient = regexp.MustCompile(`Java|Jetty|ReactorNetty`)
+var javaClient = lazyregexp.New(`Java|Jetty|ReactorNetty`)
 
 // Request is a parsed request to Vault's HTTP API.
 type Request struct {
@@ -74,7 +75,7 @@ func Parse(r *http.Request) (Request, error) {
 				`the path must not contain "//", "." or "..", and only a list may end with a slash`)
 		}
 	}
-	maybeCLI := r.Header.Get("X-Vault-Request") != "" && !javaClient.MatchString(r.UserAgent())
+	maybeCLI := r.Header.Get("X-Vault-Request") != "" && !javaClient().MatchString(r.UserAgent())
 	return Request{Verb: verb, Path: path, Query: query, HTTP: r, maybeCLI: maybeCLI}, checkHeaders(r.Header)
 }
 

@@ -3,9 +3,10 @@ package redact
 import (
 	"bytes"
 	"html"
-	"regexp"
 	"strconv"
 	"strings"
+
+	"github.com/hizo/hizo/crypto/lazyregexp"
 )
 
 // This file finds occurrences of a secret in which some characters are escaped. Different encoders
@@ -19,7 +20,7 @@ const (
 
 // escape matches one escape sequence as used in URLs, string literals or HTML. It also matches
 // numeric sequences that have been escaped twice, such as %252F.
-var escape = regexp.MustCompile(
+var escape = lazyregexp.New(
 	`^(?:(?:%(?:25)?|\\{1,2}x)([[:xdigit:]]{2})|\\{1,2}u([[:xdigit:]]{4})|(&#?\w+;)|\\(\W))`)
 
 func isAlphanumeric(b byte) bool {
@@ -90,7 +91,7 @@ func unescape(b []byte, width int) (text string, length int) {
 	for i := 0; i < min(len(b), maxEscape*width); i += width {
 		head.WriteByte(b[i])
 	}
-	m := escape.FindStringSubmatch(head.String())
+	m := escape().FindStringSubmatch(head.String())
 	if m == nil {
 		return "", 0
 	}

@@ -3,10 +3,10 @@ package cli
 import (
 	"fmt"
 	"net/url"
-	"regexp"
 	"strings"
 
 	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/crypto/lazyregexp"
 )
 
 // The argument types in this file are validated during parsing. A mistyped name is therefore
@@ -107,7 +107,7 @@ func (s *Session) ParseOptions(list []string) (map[string]string, error) {
 
 // keyParameter matches the names of URL query parameters that suggest a credential. It includes
 // "code", which is what Azure Functions call their key parameter.
-var keyParameter = regexp.MustCompile(
+var keyParameter = lazyregexp.New(
 	`(?i)^[\w.-]*(key|token|secret|pass|pwd|auth|credential|jwt|bearer|signature)[\w.-]*$|^(sig|code)$`)
 
 // CheckRecordedURL warns if value is a URL with a query parameter that looks like a credential.
@@ -121,7 +121,7 @@ func (s *Session) CheckRecordedURL(what, value string) error {
 	}
 	for pair := range strings.FieldsFuncSeq(query, func(r rune) bool { return r == '&' || r == ';' }) {
 		escaped, content, _ := strings.Cut(pair, "=")
-		if parameter, _ := url.QueryUnescape(escaped); content != "" && keyParameter.MatchString(parameter) {
+		if parameter, _ := url.QueryUnescape(escaped); content != "" && keyParameter().MatchString(parameter) {
 			s.Note("warning: %s: the URL's parameter %.64s looks like a credential. Settings are not secret, and the audit log keeps them. An audit sink takes a key with --option auth=query:NAME --credential-file FILE", what, parameter)
 			return s.Confirm("Send this URL to the cluster?", !s.Interactive())
 		}

@@ -12,7 +12,6 @@ import (
 	"errors"
 	"fmt"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"sort"
 	"strings"
@@ -22,6 +21,7 @@ import (
 	"github.com/hizo/hizo/api/name"
 	"github.com/hizo/hizo/api/varfile"
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
+	"github.com/hizo/hizo/crypto/lazyregexp"
 )
 
 // Format is the syntax of a file, as a certain parser reads it.
@@ -86,7 +86,7 @@ type slot struct {
 func (f *File) mentions(text string) bool { return values.Wanted(text) || f.hasStrayResolver(text) }
 
 func (f *File) hasStrayResolver(text string) bool {
-	return (f.format == TOML || f.format == INI || f.format == RawINI) && strayResolver.MatchString(text)
+	return (f.format == TOML || f.format == INI || f.format == RawINI) && strayResolver().MatchString(text)
 }
 
 // withoutEncoding makes a reference visible in UTF-16, in UTF-32, and with JSON's escape for '/'.
@@ -169,13 +169,13 @@ func (f *File) where(offset int) string {
 
 var (
 	// resolver matches a call of Hizo's OmegaConf resolvers, which the command resolves itself.
-	resolver = regexp.MustCompile(`\$\{hizo(\.\w+)?:[^/}][^}]*\}`)
+	resolver = lazyregexp.New(`\$\{hizo(\.\w+)?:[^/}][^}]*\}`)
 	// strayResolver does not match ${hizo:KEY}, with which an INI file can refer to its section [hizo].
-	strayResolver = regexp.MustCompile(`\$\{hizo(\.\w+)?:[^}]*(/|v1:)`)
-	assigned      = regexp.MustCompile(`^(\w+)=(hizo:v1:[\w-]*)$`)
+	strayResolver = lazyregexp.New(`\$\{hizo(\.\w+)?:[^}]*(/|v1:)`)
+	assigned      = lazyregexp.New(`^(\w+)=(hizo:v1:[\w-]*)$`)
 	// braced matches a part of a composition. The groups are the name of an encrypted variable, the
 	// reference or ciphertext, and the quoting.
-	braced = regexp.MustCompile(`\{(?:(\w+)=)?(hizo(?:://|-lease://|:v1:)[^{}|]*)(\|[^{}]*)?\}`)
+	braced = lazyregexp.New(`\{(?:(\w+)=)?(hizo(?:://|-lease://|:v1:)[^{}|]*)(\|[^{}]*)?\}`)
 )
 
 // add adds a slot for s if it has anything to resolve.
@@ -185,7 +185,7 @@ func (f *File) add(s scalar) error {
 			"write {hizo://VAULT/PATH#FIELD} or {NAME=hizo:v1:…}, without a $")
 	}
 	// ${hizo:v1:…} only looks like a call of a resolver.
-	if !values.Wanted(resolver.ReplaceAllString(s.value, "")) && !strings.Contains(s.value, "${"+encryptedvar.Prefix) {
+	if !values.Wanted(resolver().ReplaceAllString(s.value, "")) && !strings.Contains(s.value, "${"+encryptedvar.Prefix) {
 		return nil
 	}
 	if s.tagged {
@@ -197,7 +197,7 @@ func (f *File) add(s scalar) error {
 	out := slot{scalar: s, literals: []string{"", ""}}
 	var parts [][2]string               // variable and text
 	whole := strings.TrimSpace(s.value) // a YAML block ends with a line break
-	switch m := assigned.FindStringSubmatch(whole); {
+	switch m := assigned().FindStringSubmatch(whole); {
 	case m != nil:
 		out.literals[0], parts = m[1]+"=", [][2]string{{m[1], m[2]}}
 	case encryptedvar.Is(whole) || name.HasReference(whole) && !name.IsComposition(whole):
@@ -237,11 +237,11 @@ const placeholder = "{hizo://vault/path#field${3}}"
 
 // compose splits the slot's value at the parts in braces, and returns their variables and texts.
 func (s *slot) compose() (parts [][2]string, _ error) {
-	s.literals = braced.Split(s.value, -1)
+	s.literals = braced().Split(s.value, -1)
 	if strings.Contains(strings.Join(s.literals, " "), encryptedvar.Prefix) {
 		return nil, errors.New("inside of a text, write an encrypted variable as {NAME=hizo:v1:…}")
 	}
-	for _, m := range braced.FindAllStringSubmatch(s.value, -1) {
+	for _, m := range braced().FindAllStringSubmatch(s.value, -1) {
 		if m[1] != "" && !encryptedvar.Is(m[2]) {
 			return nil, errors.New("only an encrypted variable takes a name: write {hizo://VAULT/PATH#FIELD}")
 		}
@@ -250,7 +250,7 @@ func (s *slot) compose() (parts [][2]string, _ error) {
 		}
 		parts = append(parts, [2]string{m[1], m[2]})
 	}
-	c, err := name.ParseComposition(braced.ReplaceAllString(s.value, placeholder))
+	c, err := name.ParseComposition(braced().ReplaceAllString(s.value, placeholder))
 	s.composition = &c
 	return parts, err
 }
@@ -299,7 +299,7 @@ func (s *slot) fill(get func(Use) ([]byte, bool)) (text string, inserted []bool,
 			if err != nil {
 				return "", nil, errors.Unwrap(err) // the outer error names the placeholder
 			}
-			at := braced.FindAllStringIndex(c.Text, -1)[i]
+			at := braced().FindAllStringIndex(c.Text, -1)[i]
 			value = filled[at[0] : len(filled)-len(c.Text[at[1]:])]
 		}
 		add(string(value), true)

@@ -3,11 +3,12 @@ package configfile
 import (
 	"errors"
 	"fmt"
-	"regexp"
 	"slices"
 	"strings"
 	"unicode"
 	"unicode/utf16"
+
+	"github.com/hizo/hizo/crypto/lazyregexp"
 )
 
 // quote returns what replaces s in the file, so that the format's parser reads `text`. It escapes
@@ -116,7 +117,7 @@ func escapeOmegaConf(text string, inserted []bool) string {
 func (f Format) interpolates(literals []string) bool {
 	var open []byte // the closing braces and quotes that are due
 	for _, text := range literals[:len(literals)-1] {
-		if f == INI && openINI.MatchString(strings.ReplaceAll(text, "%%", "")) {
+		if f == INI && openINI().MatchString(strings.ReplaceAll(text, "%%", "")) {
 			return true
 		}
 		for i := 0; i < len(text); i++ {
@@ -142,7 +143,7 @@ func (f Format) interpolates(literals []string) bool {
 	return false
 }
 
-var openINI = regexp.MustCompile(`%\([^)]*$`)
+var openINI = lazyregexp.New(`%\([^)]*$`)
 
 // isSpace is Python's str.isspace.
 func isSpace(r rune) bool { return unicode.IsSpace(r) || 0x1c <= r && r <= 0x1f }

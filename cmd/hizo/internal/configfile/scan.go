@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"regexp"
 	"strconv"
 	"strings"
 	"unicode/utf8"
@@ -13,6 +12,7 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
+	"github.com/hizo/hizo/crypto/lazyregexp"
 )
 
 // The scanners in this file return the strings of a file in order. They never return a parser's
@@ -68,15 +68,15 @@ func (f *File) json() (out []scalar, _ error) {
 
 var (
 	// tomlToken matches a comment, one of the four kinds of strings, a bare word, or one character.
-	tomlToken = regexp.MustCompile(`#[^\n]*|"""(?s:\\.|[^\\])*?"{3,5}|'''(?s:.)*?'{3,5}|` +
+	tomlToken = lazyregexp.New(`#[^\n]*|"""(?s:\\.|[^\\])*?"{3,5}|'''(?s:.)*?'{3,5}|` +
 		`"(?:\\.|[^\\"\n])*"|'[^'\n]*'|[\w:/-]+|\S`)
-	tomlEscape = regexp.MustCompile(`\\(?:[ \t]*\n[ \t\n]*|u\w{4}|U\w{8}|x\w{2}|.)`)
+	tomlEscape = lazyregexp.New(`\\(?:[ \t]*\n[ \t\n]*|u\w{4}|U\w{8}|x\w{2}|.)`)
 )
 
 // toml splits the file into tokens. It checks the syntax only of strings.
 func (f *File) toml() (out []scalar, _ error) {
 	k, last, header := keys{""}, "", false
-	for _, m := range tomlToken.FindAllStringIndex(f.text, -1) {
+	for _, m := range tomlToken().FindAllStringIndex(f.text, -1) {
 		token := f.text[m[0]:m[1]]
 		if token[0] == '#' {
 			continue
@@ -117,7 +117,7 @@ func unquoteTOML(token string) (text string, ok bool) {
 	if ok = true; token[0] == '\'' {
 		return text, ok
 	}
-	text = tomlEscape.ReplaceAllStringFunc(text, func(escape string) string {
+	text = tomlEscape().ReplaceAllStringFunc(text, func(escape string) string {
 		switch {
 		case strings.Contains(escape, "\n"):
 			return ""
@@ -132,12 +132,12 @@ func unquoteTOML(token string) (text string, ok bool) {
 }
 
 // iniLine matches a line as Python's open() splits them.
-var iniLine = regexp.MustCompile(`[^\r\n]*(?:\r\n|[\r\n]|$)`)
+var iniLine = lazyregexp.New(`[^\r\n]*(?:\r\n|[\r\n]|$)`)
 
 // ini follows Python's configparser with its default settings. Each line of a value is one scalar.
 func (f *File) ini() (out []scalar, _ error) {
 	at, key, keyIndent := f.start(), "", ""
-	for _, line := range iniLine.FindAllString(f.text[at:], -1) {
+	for _, line := range iniLine().FindAllString(f.text[at:], -1) {
 		text := strings.TrimFunc(line, isSpace)
 		indent := line[:len(line)-len(strings.TrimLeftFunc(line, isSpace))]
 		s := scalar{to: at + len(indent) + len(text), value: text}
@@ -163,16 +163,16 @@ func (f *File) ini() (out []scalar, _ error) {
 }
 
 var (
-	yamlErrorLine = regexp.MustCompile(`^yaml: line (\d+)`)
-	yamlBreak     = regexp.MustCompile(`\r\n|[\r\n\x{85}\x{2028}\x{2029}]`)
+	yamlErrorLine = lazyregexp.New(`^yaml: line (\d+)`)
+	yamlBreak     = lazyregexp.New(`\r\n|[\r\n\x{85}\x{2028}\x{2029}]`)
 	// yamlProperties matches the anchor and the tag before a scalar, with any space and comments.
-	yamlProperties = regexp.MustCompile(`^(?:[&!]\S*\s+(?:#[^\r\n]*\s+)*)*`)
-	yamlComment    = regexp.MustCompile(`\s#[^\r\n]*`)
+	yamlProperties = lazyregexp.New(`^(?:[&!]\S*\s+(?:#[^\r\n]*\s+)*)*`)
+	yamlComment    = lazyregexp.New(`\s#[^\r\n]*`)
 	// yamlBlockEnd matches the space after a block's last word, up to the last line with a tab, which
 	// would be invalid outside of the block.
-	yamlBlockEnd = regexp.MustCompile(`^(?:[ \t\r\n]*\t)? *`)
-	yamlQuoted   = regexp.MustCompile(`^(?:"(?s:\\.|[^\\"])*"|'(?:''|[^'])*')`)
-	yamlHeader   = regexp.MustCompile(`^[|>][-+\d]*([^\r\n]*)`)
+	yamlBlockEnd = lazyregexp.New(`^(?:[ \t\r\n]*\t)? *`)
+	yamlQuoted   = lazyregexp.New(`^(?:"(?s:\\.|[^\\"])*"|'(?:''|[^'])*')`)
+	yamlHeader   = lazyregexp.New(`^[|>][-+\d]*([^\r\n]*)`)
 )
 
 var errRange = errors.New("cannot replace this string: write it on one line, in quotes")
@@ -183,7 +183,7 @@ func isYAMLSpace(r rune) bool { return strings.ContainsRune(" \t\r\n\u0085\u2028
 // sets the range only of the strings that may need replacing.
 func (f *File) yaml() (out []scalar, _ error) {
 	lines := []int{f.start()}
-	for _, m := range yamlBreak.FindAllStringIndex(f.text, -1) {
+	for _, m := range yamlBreak().FindAllStringIndex(f.text, -1) {
 		lines = append(lines, m[1])
 	}
 	var walk func(n *yaml.Node, key string, isKey bool) error
@@ -214,7 +214,7 @@ func (f *File) yaml() (out []scalar, _ error) {
 		}
 		if err != nil {
 			line := "1"
-			if m := yamlErrorLine.FindStringSubmatch(err.Error()); m != nil {
+			if m := yamlErrorLine().FindStringSubmatch(err.Error()); m != nil {
 				line = m[1]
 			}
 			return nil, fmt.Errorf("%s:%s: the file is not valid YAML", f.path, line)
@@ -244,17 +244,17 @@ func (f *File) locate(n *yaml.Node, s *scalar) bool {
 		_, size := utf8.DecodeRuneInString(f.text[s.from:])
 		s.from += size
 	}
-	properties := yamlProperties.FindString(f.text[s.from:])
-	for p := range strings.FieldsSeq(yamlComment.ReplaceAllString(properties, "")) {
+	properties := yamlProperties().FindString(f.text[s.from:])
+	for p := range strings.FieldsSeq(yamlComment().ReplaceAllString(properties, "")) {
 		s.tagged = s.tagged || p[0] == '!' && p != "!!str" // the parser drops the tag "!"
 	}
 	s.from += len(properties)
 	rest := f.text[s.from:]
 	if n.Style&(yaml.SingleQuotedStyle|yaml.DoubleQuotedStyle) != 0 {
-		s.to = s.from + len(yamlQuoted.FindString(rest))
+		s.to = s.from + len(yamlQuoted().FindString(rest))
 		return s.to > s.from
 	}
-	if m := yamlHeader.FindStringSubmatch(rest); m != nil {
+	if m := yamlHeader().FindStringSubmatch(rest); m != nil {
 		s.keep, rest = m[1], rest[len(m[0]):]
 	}
 	// Without quotes, the file and the value differ only in white space.
@@ -265,7 +265,7 @@ func (f *File) locate(n *yaml.Node, s *scalar) bool {
 		}
 	}
 	if n.Style&(yaml.LiteralStyle|yaml.FoldedStyle) != 0 {
-		rest = rest[len(yamlBlockEnd.FindString(rest)):]
+		rest = rest[len(yamlBlockEnd().FindString(rest)):]
 	}
 	s.to = len(f.text) - len(rest)
 	return true

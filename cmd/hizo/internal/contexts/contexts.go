@@ -14,7 +14,6 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"regexp"
 	"runtime"
 	"slices"
 	"strconv"
@@ -22,6 +21,7 @@ import (
 	"time"
 
 	"github.com/hizo/hizo/cmd/internal/atomicfile"
+	"github.com/hizo/hizo/crypto/lazyregexp"
 )
 
 // Store is the directory that holds a user's contexts.
@@ -48,9 +48,9 @@ type Context struct {
 	dir     string
 }
 
-var namePattern = regexp.MustCompile(`^[a-z0-9][a-z0-9._-]*$`)
+var namePattern = lazyregexp.New(`^[a-z0-9][a-z0-9._-]*$`)
 
-func isValidName(name string) bool { return len(name) <= 100 && namePattern.MatchString(name) }
+func isValidName(name string) bool { return len(name) <= 100 && namePattern().MatchString(name) }
 
 // CheckName returns an error unless name can name a context.
 func CheckName(name string) error {

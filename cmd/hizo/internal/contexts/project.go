@@ -10,10 +10,10 @@ import (
 	"io"
 	"os"
 	"path/filepath"
-	"regexp"
 	"strings"
 
 	"github.com/hizo/hizo/api/name"
+	"github.com/hizo/hizo/crypto/lazyregexp"
 )
 
 // ProjectFile is the name of a project file.
@@ -32,10 +32,10 @@ type Project struct {
 
 // The file is a subset of YAML, so that the Python package can read it without a YAML library.
 var (
-	blankLine   = regexp.MustCompile(`^(---)?[ \t]*(#.*)?$`)
-	settingLine = regexp.MustCompile(
+	blankLine   = lazyregexp.New(`^(---)?[ \t]*(#.*)?$`)
+	settingLine = lazyregexp.New(
 		`^(cluster|ca|pipeline):[ \t]+(?:"([^"]+)"|'([^']+)'|([^"'# \t][^#]*?))(?:[ \t]+#.*|[ \t]*)$`)
-	address = regexp.MustCompile(`^([A-Za-z0-9][A-Za-z0-9._-]*|\[[0-9A-Fa-f:.]+\]):[0-9]{1,5}$`)
+	address = lazyregexp.New(`^([A-Za-z0-9][A-Za-z0-9._-]*|\[[0-9A-Fa-f:.]+\]):[0-9]{1,5}$`)
 )
 
 // FindProject reads the nearest project file in the working directory or its parents, up to the
@@ -81,10 +81,10 @@ func readProject(path string) (*Project, error) {
 	}
 	p, seen := &Project{Path: path}, map[string]bool{}
 	for i, line := range strings.Split(strings.TrimPrefix(string(text), "\ufeff"), "\n") {
-		if line = strings.TrimSuffix(line, "\r"); blankLine.MatchString(line) {
+		if line = strings.TrimSuffix(line, "\r"); blankLine().MatchString(line) {
 			continue
 		}
-		m := settingLine.FindStringSubmatch(line)
+		m := settingLine().FindStringSubmatch(line)
 		if m == nil || seen[m[1]] {
 			return nil, fmt.Errorf("%s:%d: expected one line each for `cluster: HOST:PORT,...`, `ca: BASE64` and `pipeline: VAULT/NAME`", path, i+1)
 		}
@@ -102,7 +102,7 @@ func (p *Project) set(key, value string) error {
 	case "cluster":
 		p.Cluster = strings.ReplaceAll(value, ", ", ",")
 		for _, addr := range p.Addrs() {
-			if !address.MatchString(addr) {
+			if !address().MatchString(addr) {
 				return errors.New("cluster is neither HOST:PORT,... nor the name of a context")
 			}
 		}

@@ -7,11 +7,11 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"regexp"
 	"sync/atomic"
 
 	"github.com/hizo/hizo/api/client"
 	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/crypto/lazyregexp"
 )
 
 // byCertificate logs in with a client certificate or a SPIFFE X.509-SVID. The certificate is
@@ -112,7 +112,7 @@ func LoadCertificate(cert, key string) (client.Certificate, error) {
 
 // keyLine matches the first line of a private key in PEM. It is unique to the key, and also occurs in
 // a copy whose line breaks were replaced.
-var keyLine = regexp.MustCompile(`PRIVATE KEY-----\s+([A-Za-z0-9+/]+)`)
+var keyLine = lazyregexp.New(`PRIVATE KEY-----\s+([A-Za-z0-9+/]+)`)
 
 func (c *Job) loadCertificate(context.Context) (*tls.Certificate, error) {
 	if c.Key == "" {
@@ -124,7 +124,7 @@ func (c *Job) loadCertificate(context.Context) (*tls.Certificate, error) {
 	if err := cmp.Or(certErr, keyErr); err != nil {
 		return nil, fmt.Errorf("client certificate: %w", err)
 	}
-	if m := keyLine.FindSubmatch(key); m != nil {
+	if m := keyLine().FindSubmatch(key); m != nil {
 		if err := c.checkNoCopy(string(m[1])); err != nil {
 			return nil, err
 		}

@@ -9,14 +9,13 @@ import (
 	"cmp"
 	"fmt"
 	"maps"
-	"regexp"
 	"slices"
-	"sync"
 
 	"github.com/hizo/hizo/api/name"
 	"github.com/hizo/hizo/cmd/hizo/internal/cli"
 	"github.com/hizo/hizo/cmd/hizo/internal/mask"
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
+	"github.com/hizo/hizo/crypto/lazyregexp"
 )
 
 // States of a value, in addition to the stages of a secret's versions.
@@ -124,10 +123,8 @@ func (k *Known) Empty() bool { return len(k.sources) == 0 }
 
 // setting matches NAME=VALUE if the value is a lowercase word, a local or numeric address or a media
 // type, or if it is the name of a model. Values that Hizo generates have at least 16 characters.
-var setting = sync.OnceValue(func() *regexp.Regexp {
-	return regexp.MustCompile(`^[^=]*=([a-z]{8,15}|(localhost|\d+(\.\d+){3})(:\d+)?|(application|text)/[a-z.+-]+)$|` +
-		`^[^=]*(?i:model|embedding|dataset)[^=]*=\w{1,15}([./:-]\w{1,15})+$`)
-})
+var setting = lazyregexp.New(`^[^=]*=([a-z]{8,15}|(localhost|\d+(\.\d+){3})(:\d+)?|(application|text)/[a-z.+-]+)$|` +
+	`^[^=]*(?i:model|embedding|dataset)[^=]*=\w{1,15}([./:-]\w{1,15})+$`)
 
 // isSetting reports whether a value, such as STAGE=production from an imported .env file, would match
 // by chance. It is false if the name suggests a credential.

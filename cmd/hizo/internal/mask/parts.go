@@ -4,25 +4,25 @@ import (
 	"bytes"
 	"encoding/json"
 	"net/url"
-	"regexp"
 	"slices"
 	"strings"
 
 	"github.com/hizo/hizo/api/name/spelling"
+	"github.com/hizo/hizo/crypto/lazyregexp"
 )
 
 var (
 	// secretName matches the names of JSON members and parameters that hold credentials.
-	secretName = regexp.MustCompile(`(?i)pass|pwd|secret|token$|key$|credential|signature|^(pw|pin|sig|auth|code)$`)
+	secretName = lazyregexp.New(`(?i)pass|pwd|secret|token$|key$|credential|signature|^(pw|pin|sig|auth|code)$`)
 	// publicName matches the names of JSON members that describe an account or a server.
-	publicName = regexp.MustCompile(`(?i)(^|[_.-])(type|kind|(host|user|db)?name|host|server|port|user|database|` +
+	publicName = lazyregexp.New(`(?i)(^|[_.-])(type|kind|(host|user|db)?name|host|server|port|user|database|` +
 		`schema|engine|region|bucket|project|account|email|domain|id|ur[il]|endpoint|scopes?|version|sslmode)$`)
 	// userinfo matches the user and the optional password of a URL.
-	userinfo = regexp.MustCompile(`://([^\s:/?#]*)(?::([^\s/]*))?@`)
+	userinfo = lazyregexp.New(`://([^\s:/?#]*)(?::([^\s/]*))?@`)
 	// parameter matches NAME=VALUE in the query of a URL, or in a libpq or ODBC connection string.
-	parameter = regexp.MustCompile(`(?:^|[?&#;\s])([\w.-]+)=(?:'([^']*)'|\{([^}]*)\}|([^&;\s]+))`)
+	parameter = lazyregexp.New(`(?:^|[?&#;\s])([\w.-]+)=(?:'([^']*)'|\{([^}]*)\}|([^&;\s]+))`)
 	// pathToken matches a URL whose path ends with a token, as the URL of a webhook does.
-	pathToken = regexp.MustCompile(`^https?://[^\s?#]+/([\w-]*[A-Za-z0-9]{20}[\w-]*)/?(?:$|\?)`)
+	pathToken = lazyregexp.New(`^https?://[^\s?#]+/([\w-]*[A-Za-z0-9]{20}[\w-]*)/?(?:$|\?)`)
 )
 
 const (
@@ -51,21 +51,21 @@ func Parts(value []byte) [][]byte {
 // name suggests a credential, or its Parts if it has a URL with a password.
 func Credentials(name, value string) [][]byte {
 	switch {
-	case len(value) >= spelling.MinLen && secretName.MatchString(name):
+	case len(value) >= spelling.MinLen && secretName().MatchString(name):
 		return [][]byte{[]byte(value)}
-	case slices.ContainsFunc(userinfo.FindAllStringSubmatch(value, -1), func(m []string) bool { return m[2] != "" }):
+	case slices.ContainsFunc(userinfo().FindAllStringSubmatch(value, -1), func(m []string) bool { return m[2] != "" }):
 		return Parts([]byte(value))
 	}
 	return nil
 }
 
-var setting = regexp.MustCompile(`^(?i:\d{1,3}|\d\.\d{1,5}|\de-\d|true|false)$`)
+var setting = lazyregexp.New(`^(?i:\d{1,3}|\d\.\d{1,5}|\de-\d|true|false)$`)
 
 // IsSetting reports whether a variable is a small number or a boolean, such as EPOCHS=3 from an
 // imported .env file, and its name does not suggest a credential. Masking such a value would protect
 // nothing, and destroy the metrics that a job prints.
 func IsSetting(name string, value []byte) bool {
-	return setting.Match(value) && !secretName.MatchString(name)
+	return setting().Match(value) && !secretName().MatchString(name)
 }
 
 type parts [][]byte
@@ -97,18 +97,18 @@ func (p *parts) search(text string, nesting int) {
 		}
 		return
 	}
-	for _, m := range userinfo.FindAllStringSubmatch(text, -1) {
+	for _, m := range userinfo().FindAllStringSubmatch(text, -1) {
 		p.addEscaped(m[2])
 		if len(m[1]) >= window {
 			p.addEscaped(m[1])
 		}
 	}
-	for _, m := range parameter.FindAllStringSubmatch(strings.ReplaceAll(text, "?", " ?"), -1) {
-		if secretName.MatchString(m[1]) {
+	for _, m := range parameter().FindAllStringSubmatch(strings.ReplaceAll(text, "?", " ?"), -1) {
+		if secretName().MatchString(m[1]) {
 			p.addEscaped(m[2] + m[3] + m[4])
 		}
 	}
-	if m := pathToken.FindStringSubmatch(text); m != nil {
+	if m := pathToken().FindStringSubmatch(text); m != nil {
 		p.add(m[1])
 	}
 }
@@ -125,11 +125,11 @@ func (p *parts) walk(name string, tree any, nesting int) {
 			p.walk(name, inner, nesting)
 		}
 	case json.Number:
-		if secretName.MatchString(name) {
+		if secretName().MatchString(name) {
 			p.add(v.String())
 		}
 	case string:
-		if secretName.MatchString(name) || len(v) >= minUnnamed && !publicName.MatchString(name) {
+		if secretName().MatchString(name) || len(v) >= minUnnamed && !publicName().MatchString(name) {
 			p.add(v)
 		}
 		p.search(v, nesting+1)

@@ -10,6 +10,8 @@ import (
 	"strings"
 
 	"github.com/andybalholm/brotli"
+
+	"github.com/hizo/hizo/crypto/lazyregexp"
 )
 
 // magic recognizes a format at any offset.
@@ -198,7 +200,7 @@ func (s *pairSet) index(b []byte) int {
 	}
 }
 
-var zarrCodec = lazyRegexp(`"(?:id|name)":\s*"(?:numcodecs\.)?(blosc2?|lz4|lzma|shuffle)"`)
+var zarrCodec = lazyregexp.New(`"(?:id|name)":\s*"(?:numcodecs\.)?(blosc2?|lz4|lzma|shuffle)"`)
 
 // unsupportedByHead names the format of a stream that cannot be decoded, given its start.
 func unsupportedByHead(b []byte) string {

@@ -6,15 +6,14 @@ import (
 	"encoding/binary"
 	"encoding/json"
 	"fmt"
-	"regexp"
 	"strings"
-	"sync"
 	"unicode"
 	"unicode/utf16"
 	"unicode/utf8"
 
 	"github.com/hizo/hizo/api/name/spelling"
 	"github.com/hizo/hizo/cmd/hizo/internal/mask"
+	"github.com/hizo/hizo/crypto/lazyregexp"
 )
 
 const (
@@ -27,24 +26,20 @@ const (
 	maxDerivation = 3
 )
 
-func lazyRegexp(expr string) func() *regexp.Regexp {
-	return sync.OnceValue(func() *regexp.Regexp { return regexp.MustCompile(expr) })
-}
-
 var (
 	// settingName matches the names of fields that describe an account, a server or a setting.
-	settingName = lazyRegexp(`(?i)(^|[_.-])((user|host|db)?name|user|hosts?|port|database|db|schema|region|` +
+	settingName = lazyregexp.New(`(?i)(^|[_.-])((user|host|db)?name|user|hosts?|port|database|db|schema|region|` +
 		`(key|client|project|account|tenant)_?id|bucket|project|entity|email|domain|env|environment|level|mode|` +
 		`model|version|dir|path|home|tz|timezone)$`)
 	// plainURL matches a URL without a user and a query.
-	plainURL = lazyRegexp(`^[a-z][a-z0-9+.-]*://[^\s@?#]*$`)
+	plainURL = lazyregexp.New(`^[a-z][a-z0-9+.-]*://[^\s@?#]*$`)
 	// sharedPrefix matches the start that a provider's tokens have in common: the fixed headers of
 	// PyPI tokens, AWS session tokens and DER keys, the header and claims of a JWT, or words such as
 	// "sk-ant-api03-".
-	sharedPrefix = lazyRegexp(`^(pypi-Ag.{22}|(IQoJb3Jp|FwoGZXIv).{16}|M[CIH].{62}|eyJ[\w-]+\.[\w-]+\.|` +
+	sharedPrefix = lazyregexp.New(`^(pypi-Ag.{22}|(IQoJb3Jp|FwoGZXIv).{16}|M[CIH].{62}|eyJ[\w-]+\.[\w-]+\.|` +
 		`(([a-z]+\d{0,2}|[A-Z]+|\d+)[-_.:]){1,4})`)
-	base64Run = lazyRegexp(`[\w+/-]{32,}`)
-	longWord  = lazyRegexp(`[A-Za-z0-9]{20}`)
+	base64Run = lazyregexp.New(`[\w+/-]{32,}`)
+	longWord  = lazyregexp.New(`[A-Za-z0-9]{20}`)
 )
 
 // pattern is one spelling of a value, or of a part of it.

@@ -134,7 +134,7 @@ func encode(v reflect.Value, tag reflect.StructTag) *yaml.Node {
 		}
 	case reflect.String:
 		n.Kind, n.Tag, n.Value = yaml.ScalarNode, "!!str", v.String()
-		if _, canBeFile := tag.Lookup("file"); canBeFile && fileReference.MatchString(n.Value) {
+		if _, canBeFile := tag.Lookup("file"); canBeFile && fileReference().MatchString(n.Value) {
 			n.Value = "@" + n.Value
 		}
 		if strings.TrimLeft(n.Value, " \n") != n.Value ||

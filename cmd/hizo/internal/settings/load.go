@@ -12,7 +12,6 @@ import (
 	"os"
 	"path/filepath"
 	"reflect"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -22,6 +21,7 @@ import (
 
 	"github.com/hizo/hizo/cmd/hizo/internal/cli"
 	"github.com/hizo/hizo/cmd/internal/timespan"
+	"github.com/hizo/hizo/crypto/lazyregexp"
 )
 
 // loader decodes one file after another into the same Config.
@@ -116,7 +116,7 @@ func (l *loader) readFile(file string) ([]byte, error) {
 }
 
 // syntaxError matches the line and the reason in an error of the YAML parser, up to any quoted input.
-var syntaxError = regexp.MustCompile(`^(?:yaml: )?(?:line (\d+): )?([^'"]*(?:'.'[^'"]*)*)`)
+var syntaxError = lazyregexp.New(`^(?:yaml: )?(?:line (\d+): )?([^'"]*(?:'.'[^'"]*)*)`)
 
 func (l *loader) parse(text []byte) {
 	for decoder := yaml.NewDecoder(bytes.NewReader(text)); ; {
@@ -124,7 +124,7 @@ func (l *loader) parse(text []byte) {
 		if err := decoder.Decode(&doc); errors.Is(err, io.EOF) {
 			return
 		} else if err != nil {
-			m := syntaxError.FindStringSubmatch(err.Error())
+			m := syntaxError().FindStringSubmatch(err.Error())
 			line, _ := strconv.Atoi(cmp.Or(m[1], "1"))
 			l.report(l.place(line), fmt.Errorf("invalid YAML (%s): check the indentation, "+
 				"and quote values with @, *, { or a colon", strings.TrimSpace(m[2])))
@@ -211,7 +211,7 @@ func (l *loader) decodeEntry(key, value *yaml.Node, v reflect.Value, tag reflect
 }
 
 // fileReference matches @FILE. Each further @ at the start escapes one. A Cedar annotation does not match.
-var fileReference = regexp.MustCompile(`^@+[\w./-]+$`)
+var fileReference = lazyregexp.New(`^@+[\w./-]+$`)
 
 // decodeScalar takes the text as written, so that no and 010 do not become a boolean and a number.
 func (l *loader) decodeScalar(text string, v reflect.Value, tag reflect.StructTag) error {
@@ -230,9 +230,9 @@ func (l *loader) decodeScalar(text string, v reflect.Value, tag reflect.StructTa
 		d, err := timespan.Parse(text)
 		v.SetString(string(duration(cli.Duration(d).Seconds())))
 		return unless(err == nil && d >= 0, "expected a duration, such as 90m, 12h or 30d")
-	case canBeFile && fileReference.MatchString(text) && text[1] == '@':
+	case canBeFile && fileReference().MatchString(text) && text[1] == '@':
 		text = text[1:]
-	case canBeFile && fileReference.MatchString(text):
+	case canBeFile && fileReference().MatchString(text):
 		file := filepath.ToSlash(filepath.Join(filepath.Dir(l.file), text[1:]))
 		if text[1] == '/' || strings.Contains("/"+file, "/.") { // such as .git/config, which can hold a token
 			return errors.New("@FILE: only files in the folder are read, and no hidden ones: copy the file there")
@@ -251,8 +251,8 @@ func (l *loader) decodeScalar(text string, v reflect.Value, tag reflect.StructTa
 }
 
 var (
-	bracedReference = regexp.MustCompile(`\{hizo[^{}]*\}`)
-	credential      = regexp.MustCompile(
+	bracedReference = lazyregexp.New(`\{hizo[^{}]*\}`)
+	credential      = lazyregexp.New(
 		`://[^/@\s:]*:[^/@\s\x00]+@|PRIVATE KEY-----|(?i)\b(password|pwd)=['"]?[^\s\x00'"&;{$]`)
 )
 
@@ -260,5 +260,5 @@ var (
 // password.
 func holdsCredential(text string) bool {
 	return (strings.ContainsAny(text, "@=") || strings.Contains(text, "PRIVATE KEY")) &&
-		credential.MatchString(bracedReference.ReplaceAllString(text, "\x00"))
+		credential().MatchString(bracedReference().ReplaceAllString(text, "\x00"))
 }

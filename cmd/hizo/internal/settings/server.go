@@ -6,7 +6,6 @@ import (
 	"errors"
 	"maps"
 	"reflect"
-	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -14,6 +13,7 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/proxy"
 	"github.com/hizo/hizo/cluster/schedule"
+	"github.com/hizo/hizo/crypto/lazyregexp"
 )
 
 func (c checker) checkOptions(options map[string]string) {
@@ -183,7 +183,7 @@ type Upstream struct {
 	Record    string            `yaml:"record" default:"count" enum:"count,each" help:"How to audit connections."`
 }
 
-var quoted = regexp.MustCompile(`"(\\.|[^"\\])*"`)
+var quoted = lazyregexp.New(`"(\\.|[^"\\])*"`)
 
 func (u *Upstream) check(c checker) {
 	c.checkOptions(u.Options)
@@ -191,7 +191,7 @@ func (u *Upstream) check(c checker) {
 	c.referInVault(id{"lease-roles", u.LeaseRole}, "lease-role")
 	c.require(u.Secret+u.LeaseRole != "", "an upstream needs a credential: add secret or lease-role")
 	if _, err := proxy.New(u.Kind, u.Options); err != nil && u.Kind != "" {
-		message := quoted.ReplaceAllString(err.Error(), "…") // it must not show the values
+		message := quoted().ReplaceAllString(err.Error(), "…") // it must not show the values
 		for _, value := range u.Options {
 			if len(value) > 3 {
 				message = strings.ReplaceAll(message, value, "…")

@@ -7,12 +7,12 @@ import (
 	"math"
 	"os"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
-	"sync"
 	"time"
+
+	"github.com/hizo/hizo/crypto/lazyregexp"
 )
 
 // RunDir is the directory with the token files of running jobs. It is not in /tmp or /dev/shm,
@@ -37,11 +37,8 @@ type Job struct {
 	Partition string `json:"partition,omitempty"`
 }
 
-// jobName matches JOB@NODE names that are safe to use as directory names. It is compiled on first
-// use, to keep hizo's startup fast.
-var jobName = sync.OnceValue(func() *regexp.Regexp {
-	return regexp.MustCompile(`^\d{1,20}@[\w.-]{1,200}$`)
-})
+// jobName matches JOB@NODE names that are safe to use as directory names.
+var jobName = lazyregexp.New(`^\d{1,20}@[\w.-]{1,200}$`)
 
 func (j Job) name() string { return j.ID + "@" + j.Node }
 

@@ -23,7 +23,6 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"regexp"
 	"strings"
 	"time"
 
@@ -31,6 +30,7 @@ import (
 	"github.com/go-jose/go-jose/v4/jwt"
 
 	"github.com/hizo/hizo/cmd/internal/atomicfile"
+	"github.com/hizo/hizo/crypto/lazyregexp"
 )
 
 // Names of the files in the directory that Site.Write fills. The prolog, task-prolog and epilog
@@ -86,7 +86,7 @@ PrologFlags=Alloc
 `
 
 // plain matches text that is safe in slurm.conf and between single quotes.
-var plain = regexp.MustCompile(`^[\w/.,:@+\[\]-]+$`)
+var plain = lazyregexp.New(`^[\w/.,:@+\[\]-]+$`)
 
 // Write writes the site's configuration files and scripts to dir. It keeps an existing signing key.
 // The `program` argument is the path of hizo on the Slurm nodes. Both paths must be absolute, and
@@ -94,7 +94,7 @@ var plain = regexp.MustCompile(`^[\w/.,:@+\[\]-]+$`)
 func (s Site) Write(dir, program string) error {
 	addrs := strings.Join(s.Addrs, ",")
 	for _, text := range []string{dir, program, addrs, s.Issuer} {
-		if !plain.MatchString(text) {
+		if !plain().MatchString(text) {
 			return fmt.Errorf("%q can't be used in Slurm's scripts: use a name without spaces, quotes and other special characters", text)
 		}
 	}

@@ -4,12 +4,12 @@ import (
 	"encoding/base64"
 	"fmt"
 	"os"
-	"regexp"
 	"runtime"
 	"slices"
 	"strings"
 
 	"github.com/hizo/hizo/api/hizov1"
+	"github.com/hizo/hizo/crypto/lazyregexp"
 )
 
 // Environment variables through which a platform gives a job its identity.
@@ -50,7 +50,7 @@ func WithoutCredentials(env []string, keepIdentity bool, more ...string) []strin
 	}
 	return slices.DeleteFunc(slices.Clone(env), func(entry string) bool {
 		name, value, _ := strings.Cut(entry, "=")
-		if listed(own, name) || tokenText.MatchString(value) {
+		if listed(own, name) || tokenText().MatchString(value) {
 			return true
 		}
 		copied := slices.Contains(secrets, strings.TrimSpace(value))
@@ -73,7 +73,7 @@ func listed(names []string, name string) bool {
 }
 
 // tokenText matches a Hizo token, secret ID or enrollment code (auth.TokenKind).
-var tokenText = regexp.MustCompile(`hizo[sel]?_[0-9A-Za-z]{49}`)
+var tokenText = lazyregexp.New(`hizo[sel]?_[0-9A-Za-z]{49}`)
 
 // isForCluster reports whether the string holds a JWT issued for a Hizo cluster. Such JWTs must be
 // detected by content, because a GitLab job can store them in any variable.

@@ -9,7 +9,6 @@ import (
 	"maps"
 	"os"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 
@@ -20,6 +19,7 @@ import (
 	"github.com/hizo/hizo/cmd/hizo/internal/cli"
 	"github.com/hizo/hizo/cmd/hizo/internal/git"
 	"github.com/hizo/hizo/cmd/hizo/internal/values"
+	"github.com/hizo/hizo/crypto/lazyregexp"
 )
 
 var errRewriteNeedsDotenv = errors.New("--rewrite needs a regular file in the .env format, and nothing was stored: " +
@@ -93,7 +93,7 @@ func (c *importCmd) planRewrite(p *importPlan, secret cli.SecretName, content se
 		if err := cli.WriteOver(c.File, rewritten, 0o600); err != nil {
 			return fmt.Errorf("rewrite %s: %w", c.File, err)
 		}
-		if commentedAssignment.Match(rewritten) {
+		if commentedAssignment().Match(rewritten) {
 			p.s.Note("warning: %s has assignments in comments, which were neither stored nor replaced: check them",
 				c.File)
 		}
@@ -125,7 +125,7 @@ func (p *importPlan) checkSameValues(secret cli.SecretName, version uint32, have
 	return nil
 }
 
-var commentedAssignment = regexp.MustCompile(`(?m)(^|\s)#+\s*(export\s+)?\w+\s*=\s*\S`)
+var commentedAssignment = lazyregexp.New(`(?m)(^|\s)#+\s*(export\s+)?\w+\s*=\s*\S`)
 
 // checkRewritten resolves a rewritten file against the fields that the import stores, and compares
 // the result with the original variables.

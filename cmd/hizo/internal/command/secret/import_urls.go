@@ -2,7 +2,6 @@ package secret
 
 import (
 	"net/url"
-	"regexp"
 	"slices"
 	"strings"
 
@@ -10,14 +9,15 @@ import (
 	"github.com/hizo/hizo/api/secretfile"
 	"github.com/hizo/hizo/cmd/hizo/internal/cli"
 	"github.com/hizo/hizo/cmd/hizo/internal/mask"
+	"github.com/hizo/hizo/crypto/lazyregexp"
 )
 
 // urlWithPassword matches the scheme, user, password and remainder of a URL. Unlike url.Parse, it
 // accepts lists of hosts and schemes such as jdbc:postgresql.
-var urlWithPassword = regexp.MustCompile(`^([A-Za-z][\w+.:-]*://)([^\s:/?#]*):([^\s/?#]+)@([^\s@]+)$`)
+var urlWithPassword = lazyregexp.New(`^([A-Za-z][\w+.:-]*://)([^\s:/?#]*):([^\s/?#]+)@([^\s@]+)$`)
 
 // publicRemainder matches hosts and a path, followed only by parameters that hold no credential.
-var publicRemainder = regexp.MustCompile(`(?i)^[^?#;&=]*(?:[?&;](?:sslmode|sslrootcert|ssl|tls|ssl_cert_reqs|charset|` +
+var publicRemainder = lazyregexp.New(`(?i)^[^?#;&=]*(?:[?&;](?:sslmode|sslrootcert|ssl|tls|ssl_cert_reqs|charset|` +
 	`schema|db|database|driver|timeout|connect_timeout|application_name|target_session_attrs|authSource|replicaSet|` +
 	`retryWrites|w)=[^?#;&=]*)*$`)
 
@@ -33,9 +33,9 @@ type splitURL struct {
 // password, or if the rest of it could hold another credential, because a pipeline stores that rest
 // unencrypted.
 func split(secret cli.SecretName, field string, value []byte) (u splitURL, ok bool) {
-	m := urlWithPassword.FindStringSubmatch(string(value))
+	m := urlWithPassword().FindStringSubmatch(string(value))
 	if _, err := name.Variable(field); err != nil || m == nil || name.ReservedVariable(strings.ToUpper(field)) ||
-		!publicRemainder.MatchString(m[4]) || len(mask.Parts([]byte(m[1]+m[4]))) > 0 ||
+		!publicRemainder().MatchString(m[4]) || len(mask.Parts([]byte(m[1]+m[4]))) > 0 ||
 		u.secret.UnmarshalText([]byte(secret.String()+"/"+strings.ToLower(field))) != nil {
 		return u, false
 	}
@@ -64,7 +64,7 @@ func (c *importCmd) planURLs(p *importPlan, secret cli.SecretName, content secre
 		u, ok := split(secret, field, content.Fields[field])
 		switch {
 		case !ok || slices.Contains(used, u.secret):
-			if c.SplitURLs && urlWithPassword.Match(content.Fields[field]) {
+			if c.SplitURLs && urlWithPassword().Match(content.Fields[field]) {
 				p.s.Note("warning: %s cannot be split automatically, and is stored as it is", field)
 			}
 			continue

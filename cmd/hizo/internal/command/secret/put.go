@@ -3,7 +3,6 @@ package secret
 import (
 	"errors"
 	"fmt"
-	"regexp"
 	"strconv"
 	"strings"
 
@@ -13,6 +12,7 @@ import (
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/name"
 	"github.com/hizo/hizo/cmd/hizo/internal/cli"
+	"github.com/hizo/hizo/crypto/lazyregexp"
 )
 
 type putCmd struct {
@@ -102,7 +102,7 @@ func readFields(s *cli.Session, args []string) (map[string][]byte, error) {
 
 // publicField matches the names of fields that say where and as whom to log in. Their values need
 // no protection from the shell's history.
-var publicField = regexp.MustCompile(`(?i)^(\w+_|pg)?(user(name)?|host(name)?|port|database|dbname|region)$`)
+var publicField = lazyregexp.New(`(?i)^(\w+_|pg)?(user(name)?|host(name)?|port|database|dbname|region)$`)
 
 func fieldValue(s *cli.Session, field, source string, given bool) ([]byte, error) {
 	switch {
@@ -141,7 +141,7 @@ func fieldValue(s *cli.Session, field, source string, given bool) ([]byte, error
 	case source == "":
 		return nil, nil
 	}
-	if publicField.MatchString(field) {
+	if publicField().MatchString(field) {
 		return []byte(source), nil
 	}
 	s.Note("warning: the value of %s is now in your shell's history and was in the process list: %s=- and %s=@FILE avoid that", field, field, field)
