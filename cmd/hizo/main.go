@@ -172,6 +172,9 @@ func parse(c *grammar, args []string) (*kong.Context, error) {
 // It returns nil if args name no command. It also returns nil for help, the man page and shell
 // completion, which need all commands.
 func namedCommand(args []string) kong.Option {
+	if i := slices.Index(args, "--"); i >= 0 {
+		args = args[:i] // the rest belongs to the job, as in `hizo run -- psql -h HOST`
+	}
 	if slices.Contains(args, "--help") || slices.Contains(args, "-h") {
 		return nil
 	}

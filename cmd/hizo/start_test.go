@@ -25,3 +25,12 @@ func TestPackagesInitializeCheaply(t *testing.T) {
 		}
 	}
 }
+
+func TestJobArgumentsDoNotBuildTheWholeGrammar(t *testing.T) {
+	if namedCommand([]string{"run", "--", "psql", "-h", "db", "--help"}) == nil {
+		t.Error("the job's flags were taken as a request for help")
+	}
+	if namedCommand([]string{"run", "-h", "--", "psql"}) != nil {
+		t.Error("a request for help got the reduced grammar")
+	}
+}
