@@ -42,7 +42,7 @@ func TestGuides(t *testing.T) {
 		}
 		t.Run(page, func(t *testing.T) {
 			t.Parallel()
-			if page != "README" {
+			if page != "README" && !*update {
 				testenv.Integration(t, manyProcesses)
 			}
 			if strings.Contains(text, "<!-- needs: make e2e SUITE=guides -->") && !*allGuides {

@@ -153,7 +153,7 @@ def benchmark():
     charts = (
         ("Audited reads per second, 64 clients (higher is better)", ("Hizo", 3147), ("Vault 2.0.1", 1159)),
         ("Writes per second, 64 clients (higher is better)", ("Hizo", 1528), ("Vault 2.0.1", 232)),
-        ("Seconds to start 2,000 jobs at once (lower is better)", ("Hizo", 10.0), ("Vault 2.0.1", 33.9), ("Vault 2.0.1, best case", 7.2)),
+        ("Seconds to start 2,000 jobs at once (lower is better)", ("Hizo", 8.6), ("Vault 2.0.1", 30.9), ("Vault 2.0.1, best case", 6.8)),
     )  # fmt: skip
     y = 30
     for title, *bars in charts:

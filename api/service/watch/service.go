@@ -416,7 +416,7 @@ func (k *watch) send(m *hizov1.WatchResponse) error {
 	m.Cursor = EncodeCursor(k.result.Cluster.ID, k.at)
 	k.alarm.beatTime, k.alarm.beatCount = time.Now().Add(watchBeat), k.s.hub.count.Load()+watchBeatEvents
 	sent := make(chan error, 1)
-	go func() { sent <- k.stream.Send(m) }() // Send returns at the latest when the handler does
+	go func() { sent <- k.stream.Send(m) }() // Send blocks while the client is not reading
 	select {
 	case err := <-sent:
 		return err
