@@ -35,6 +35,13 @@ func (l *simLog) had(e *raft.Log) bool {
 	return ok
 }
 
+// inSnapshot reports whether the node's newest snapshot covers the entry. A leader that missed the
+// response to InstallSnapshot sends such entries, and the follower need not store them again.
+func (l *simLog) inSnapshot(e *raft.Log) bool {
+	index, term := l.snapshot()
+	return e.Index < index && e.Term <= term || e.Index == index && e.Term == term
+}
+
 // open prepares the log when a node starts. Like logstore.Open, it deletes all entries if the log
 // ends before the newest snapshot.
 func (l *simLog) open(snapshot func() (index, term uint64)) {
@@ -121,7 +128,7 @@ func (c checkedTransport) AppendEntries(
 	err := c.RaftTransport.AppendEntries(id, to, args, resp)
 	for _, n := range c.w.nodes {
 		for _, e := range args.Entries {
-			if n.id == id && err == nil && resp.Success && !n.log.had(e) {
+			if n.id == id && err == nil && resp.Success && !n.log.had(e) && !n.log.inSnapshot(e) {
 				c.w.t.Errorf("durability: %s acknowledges entry %d, which is not on its disk", id, e.Index)
 			}
 		}
