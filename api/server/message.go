@@ -160,10 +160,10 @@ func (r registrar) RegisterService(desc *grpc.ServiceDesc, impl any) {
 	r.Server.RegisterService(&d, impl)
 }
 
-// growStack grows the goroutine's stack to the 32 KiB that a handler needs, in one step and while
-// there are few frames to copy. Open watches can occupy all of gRPC's stream workers, and every call
-// then starts on a small stack. The parameter and the result keep the compiler from removing the
-// frame.
+// growStack makes the Go runtime enlarge the goroutine's stack to 32 KiB at once, by declaring a
+// large array. Otherwise the runtime would double and copy the stack several times during an RPC.
+// gRPC's worker goroutines (grpc.NumStreamWorkers) normally avoid that cost, but long-lived watches
+// can occupy all of them. Returning frame[i] keeps the compiler from optimizing the array away.
 //
 //go:noinline
 func growStack(i int) byte {
