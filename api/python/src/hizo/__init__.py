@@ -112,7 +112,8 @@ def mask() -> None:
     the variables served at HIZO_AGENT now, those that env() and load_env() have set, and the 1,024
     values that this process has revealed most recently after the call. They stay in memory, also
     after a denial. Their common encodings and the secret parts of JSON values and URLs are masked
-    too. If HIZO_AGENT does not respond within 3 seconds, it warns and masks the rest.
+    too. If HIZO_AGENT does not respond within 3 seconds, it warns and masks the rest. Processes that
+    multiprocessing starts later inherit the mask and the values known by then, with any start method.
 
     A literal value of a dotenv file is masked only if it looks like a credential: API_KEY=... or a
     URL with a password, but not DEBUG=true.

@@ -8,6 +8,7 @@ import functools
 import itertools
 import json
 import logging
+import multiprocessing
 import os
 import re
 import sys
@@ -104,6 +105,11 @@ class _Known:
             for old in sorted(revealed, key=revealed.__getitem__)[:-_MAX_REVEALED]:
                 if self._revealed.get(old) == revealed[old]:  # another thread may have revealed it again
                     self._revealed.pop(old, None)
+
+    def revealed(self) -> list[bytes]:
+        """Returns the revealed values, the least recently revealed one first."""
+        revealed = self._revealed.copy()
+        return sorted(revealed, key=revealed.__getitem__)
 
     def patterns(self) -> tuple[list[str], int]:
         """Returns the patterns, and the length of the longest."""
@@ -268,13 +274,36 @@ def _mask_logging() -> None:
     logging.Logger.makeRecord = make_record  # type: ignore[method-assign]
 
 
-def install() -> None:
-    """Implements hizo.mask."""
+class _ForWorkers:
+    """Installs the mask, with the values known so far, in a worker that multiprocessing starts without a fork."""
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return _start_worker, ([*_known.variables, *exported.values()], [*_known.credentials], _known.revealed())
+
+
+def _start_worker(variables: list[bytes], credentials: list[bytes], revealed: list[bytes]) -> _ForWorkers:
+    _known.credentials.update(credentials)
+    _known.variables.update(dict.fromkeys(variables))
+    for value in revealed:
+        _known.add(value)
+    _mask_output()
+    return _ForWorkers()
+
+
+def _mask_output() -> None:
     if not isinstance(sys, _Sys):
         sys.__class__ = _Sys
         sys.stdout, sys.stderr = sys.stdout, sys.stderr
         _mask_logging()
         on_reveal.append(_known.add)
+        # multiprocessing has no public hook for new processes. It sends this dictionary to each one through
+        # a pipe. The dictionary also holds the authentication key, which refuses any other pickling.
+        multiprocessing.current_process()._config["hizo_mask"] = _ForWorkers()  # type: ignore[attr-defined]
+
+
+def install() -> None:
+    """Implements hizo.mask."""
+    _mask_output()
     for name in os.environ.get("HIZO_MASK_VARIABLES", "").split():
         _known.credentials.add(value := os.fsencode(os.environ.get(name, "")))
         _known.variables[value] = None

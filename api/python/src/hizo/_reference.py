@@ -1,15 +1,17 @@
 """Names of values. The cluster checks their characters; this module only takes them apart."""
 
 import re
-from typing import NamedTuple
+from collections import namedtuple
 
 from ._errors import Invalid
 
 
-class Reference(NamedTuple):
+# Since Python 3.14, typing.NamedTuple imports the ast module, which takes `import hizo` above 3 MB.
+class Reference(namedtuple("Reference", "secret field version")):
+    __slots__ = ()
     secret: str  # VAULT/PATH
-    field: str = ""
-    version: int = 0  # 0: the current one
+    field: str  # "": all fields
+    version: int  # 0: the current one
 
 
 def parse(text: str) -> Reference:

@@ -1,5 +1,6 @@
 """hizo.mask() changes the whole process, so each test starts one."""
 
+import multiprocessing
 import subprocess
 import sys
 
@@ -104,3 +105,32 @@ def test_import_masks_the_variables_of_the_agent(cluster, secret, tmp_path):
         with hizo.Client(agent=agent.socket) as client:
             client.variables()  # waits for the agent's start
         assert run(sys.executable, "-c", code, env=agent.env | {"HIZO_MASK": "1"}) == "**** true"
+
+
+WORKERS = """
+import concurrent.futures, logging, multiprocessing, os, sys
+import hizo, hizo.testing
+
+def work(argument, depth):
+    print(os.environ["API_KEY"], argument, hizo.Secret("N", 0, b"CANARY of the worker").reveal(), flush=True)
+    logging.warning("%s", argument)
+    if depth:
+        start(argument, depth - 1)
+
+def start(*args):
+    with concurrent.futures.ProcessPoolExecutor(1, multiprocessing.get_context(sys.argv[1])) as pool:
+        pool.submit(work, *args).result()
+
+if __name__ == "__main__":
+    with hizo.testing.Fake({"ml/a": {"key": "CANARY-key", "password": "CANARY-password"}}, {"API_KEY": "ml/a#key"}):
+        hizo.env()
+        hizo.mask()
+        start(hizo.get("ml/a#password").reveal(), 1)
+"""
+
+
+@pytest.mark.parametrize("method", multiprocessing.get_all_start_methods())
+def test_workers_inherit_the_mask(method, tmp_path):
+    (script := tmp_path / "job.py").write_text(WORKERS)
+    done = subprocess.run([sys.executable, script, method], text=True, capture_output=True, timeout=PATIENCE)
+    assert (done.stdout, done.stderr) == ("**** **** ****\n" * 2, "WARNING:root:****\n" * 2)
