@@ -205,10 +205,10 @@ e2e-tpm: deb ## Run docs/operate/tpm.md on a simulated machine with a software T
 	@tools/install-deps.sh --require systemd dbus iproute2 swtpm tpm-udev openssl python3-minimal
 	deploy/systemd/tpm.sh
 
-e2e-runbooks: deb ## Run the upgrade and disaster recovery runbooks on five simulated machines, and record the output in these pages (root)
+e2e-runbooks: deb ## Run the upgrade and disaster recovery runbooks on five simulated machines (root)
 	@tools/install-deps.sh --require systemd dbus iproute2 softhsm2 python3
 	deploy/debian/next.sh
-	deploy/systemd/five.sh --record docs/operate/upgrade.md docs/operate/disaster-recovery.md
+	deploy/systemd/five.sh docs/operate/upgrade.md docs/operate/disaster-recovery.md
 
 e2e-compose: build ## Run deploy/compose with podman (root)
 	@tools/install-deps.sh --require softhsm2 debootstrap podman runc podman-compose netavark aardvark-dns iptables

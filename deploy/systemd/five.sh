@@ -5,10 +5,9 @@
 #   ```sh each          as root on every node
 #   ```sh n2 n3         as root on these
 #   ```sh workstation   on the workstation, all in one shell
-#   ```text printed     output of the block before; --record writes the new output into the page
 #   <!-- test: … -->    something that a person would wait for or do by hand; runs in the workstation's shell
 #
-# five.sh [--record] [PAGE...] then also runs the commands of these pages, on the same machines (make e2e SUITE=runbooks).
+# five.sh [PAGE...] then also runs the commands of these pages, on the same machines (make e2e SUITE=runbooks).
 #
 # Needs root, iproute2, systemd and SoftHSM2. make e2e SUITE=systemd installs them.
 set -euo pipefail
@@ -16,11 +15,6 @@ here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 top=$(cd "$here/../.." && pwd)
 . "$here/machines.sh"
 machines_enter "$top/build/machines" 10.20.0 "$@"
-record=
-if [ "${1:-}" = --record ]; then
-  record=yes
-  shift
-fi
 pages=()
 for page; do pages+=("$(realpath "$page")"); done
 
@@ -102,7 +96,7 @@ on() {
       printf '\nworkstation, after %d s\n' $((SECONDS - began))
       sed 's/^/  $ /' <<<"$2"
       { eval "$2" >"$work/printed" 2>&1 || code=$?; } <"$work/stdin"
-      tidy <"$work/printed" | tee "$work/shown" | sed 's/^/  /'
+      tidy <"$work/printed" | sed 's/^/  /'
       [ $code -eq 0 ] || failed "a block of the workstation"
       return
       ;;
@@ -121,7 +115,7 @@ on() {
     running=("${running[@]:1}")
     [ $code -eq 0 ] || { cat "$work/printed-$n"; failed "a block on $n"; }
   done
-  tidy <"$work/printed-${1%% *}" | tee "$work/shown" | sed 's/^/  /' # show the output of one machine only
+  tidy <"$work/printed-${1%% *}" | sed 's/^/  /' # show the output of one machine only
 }
 
 cd "$work"
@@ -143,20 +137,11 @@ reinstall() {
   done
 }
 
-# follow PAGE: runs the blocks of a page. With --record it writes their output into the page.
+# follow PAGE: runs the blocks of a page.
 follow() {
-  local where='' text='' line fresh=$work/page
-  : >"$fresh"
+  local where='' text='' line
   printf '\n=== %s\n' "${1#"$top/"}"
   while IFS= read -r line <&8; do
-    if [ "$where" = printed ]; then
-      if [ "$line" = '```' ]; then
-        where=''
-        { cat "$work/shown"; echo '```'; } >>"$fresh"
-      fi
-      continue
-    fi
-    printf '%s\n' "$line" >>"$fresh"
     if [ "$where" ]; then
       if [ "$line" = '```' ]; then
         on "$where" "${text%$'\n'}"
@@ -164,8 +149,6 @@ follow() {
       else
         text+=$line$'\n'
       fi
-    elif [ "$line" = '```text printed' ]; then
-      where=printed
     elif [[ $line == '```sh '* ]]; then
       where=${line#'```sh '}
     elif [[ $line == '<!-- test: '*' -->' ]]; then
@@ -173,7 +156,6 @@ follow() {
       eval "${line%' -->'}" || failed "$line"
     fi
   done 8<"$1"
-  if [ $record ] && ! cmp --quiet "$fresh" "$1"; then cat "$fresh" >"$1"; fi
 }
 steps=() setup=yes # commands for nodes, which reinstall repeats
 follow "$top/docs/operate/deploy.md"
