@@ -151,9 +151,9 @@ def benchmark():
     """The figures are those of docs/reference/benchmarks.md."""
     p = Picture("benchmark", "Hizo compared with Vault", 800, 390)
     charts = (
-        ("Audited reads per second, 64 clients (higher is better)", ("Hizo", 3147), ("Vault 2.0.1", 1159)),
-        ("Writes per second, 64 clients (higher is better)", ("Hizo", 1528), ("Vault 2.0.1", 232)),
-        ("Seconds to start 2,000 jobs at once (lower is better)", ("Hizo", 8.6), ("Vault 2.0.1", 30.9), ("Vault 2.0.1, best case", 6.8)),
+        ("Audited reads per second, 64 clients (higher is better)", ("Hizo", 3854), ("Vault 2.0.1", 1372)),
+        ("Writes per second, 64 clients (higher is better)", ("Hizo", 1830), ("Vault 2.0.1", 348)),
+        ("Seconds to start 2,000 jobs at once (lower is better)", ("Hizo", 8.1), ("Vault 2.0.1", 29.5), ("Vault 2.0.1, best case", 6.6)),
     )  # fmt: skip
     y = 30
     for title, *bars in charts:
