@@ -1,6 +1,7 @@
 package main
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -8,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"syscall"
 
 	"github.com/hizo/hizo/cluster"
 	"github.com/hizo/hizo/cmd/hizod/internal/config"
@@ -37,7 +39,7 @@ func openNodeSeal(cfg *config.Config, log *slog.Logger) (seal.Seal, error) {
 		}
 		conf.Identity = strings.TrimSpace(string(text))
 	}
-	s, err := openSeal(conf, log)
+	s, err := openSealLocked(conf, cfg.DataDir, log)
 	if conf.Identity == "" {
 		return s, err
 	}
@@ -50,6 +52,45 @@ func openNodeSeal(cfg *config.Config, log *slog.Logger) (seal.Seal, error) {
 		err = fmt.Errorf("%w. %s names the key %s. If that key is lost permanently, replace the node (docs/operate/membership.md)", err, path, conf.Identity)
 	}
 	return s, err
+}
+
+// openSealLocked is like openSeal, but lets only one of the node's processes at a time open a
+// PKCS #11 token, and creates a new node's local key before the next one can. PKCS #11 cannot
+// create a key only if it is absent, so concurrent processes would each create one with the same
+// label. The other seals have their own locks, or create no keys.
+func openSealLocked(conf config.Seal, dataDir string, log *slog.Logger) (seal.Seal, error) {
+	if conf.Type != "pkcs11" {
+		return openSeal(conf, log)
+	}
+	lock, err := lockDataDir(dataDir)
+	if err != nil {
+		return nil, err
+	}
+	defer lock.Close()
+	s, err := openSeal(conf, log)
+	if err == nil && !cluster.BoundToSeal(dataDir) {
+		if err := seal.EnsureKey(context.Background(), s, seal.Local); err != nil {
+			return nil, errors.Join(err, s.Close())
+		}
+	}
+	return s, err
+}
+
+// lockDataDir creates the data directory if necessary, and waits for an exclusive lock on it. Hold
+// the lock while creating a key that another hizod command also creates on first use. Close the
+// returned file to release the lock.
+func lockDataDir(dir string) (*os.File, error) {
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		return nil, fmt.Errorf("data_dir: %w", err)
+	}
+	f, err := os.Open(dir)
+	if err != nil {
+		return nil, fmt.Errorf("data_dir: %w", err)
+	}
+	if err := syscall.Flock(int(f.Fd()), syscall.LOCK_EX); err != nil {
+		return nil, errors.Join(fmt.Errorf("lock data_dir: %w", err), f.Close())
+	}
+	return f, nil
 }
 
 // writeIdentity writes the fingerprint of the node's identity key to identityFile. Call it only

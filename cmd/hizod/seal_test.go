@@ -2,12 +2,16 @@ package main
 
 import (
 	"context"
+	"crypto/x509"
+	"encoding/pem"
 	"fmt"
 	"io/fs"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -179,4 +183,40 @@ func TestMemberWithoutItsTPMFileGetsNoNewKeys(t *testing.T) {
 	n.must(os.MkdirAll(filepath.Join(data, "snapshots", "1"), 0o700))
 	n.must(os.WriteFile(filepath.Join(data, "raft.db"), nil, 0o600))
 	n.fails("belongs to a member", "tpm", "identity", "recover")
+}
+
+// Commands that run during a node's first start share the keys that are created on first use: the
+// identity key, the local key and the web UI's key. One run of web-request creates all three.
+func TestConcurrentFirstUse_Slow(t *testing.T) {
+	n := newTokenNode(t)
+	program, err := buildServer()
+	n.must(err)
+	token, err := softhsm.ProvisionWithPINFile(t.TempDir(), n.cfg.Seal.PKCS11.TokenLabel, n.cfg.Seal.PKCS11.PINFile)
+	n.must(err)
+	path := filepath.Join(t.TempDir(), "hizod.yaml")
+	n.must(os.WriteFile(path, []byte(strings.Replace(n.config, "data_dir: "+n.cfg.DataDir, "data_dir: "+t.TempDir(), 1)), 0o600))
+
+	var keys [8]string
+	request := func(i int) {
+		cmd := exec.CommandContext(t.Context(), program, "web-request", "--config", path)
+		cmd.Env = append(os.Environ(), token.Env())
+		out, err := cmd.CombinedOutput()
+		block, _ := pem.Decode(out)
+		if err != nil || block == nil {
+			t.Errorf("hizod web-request: %v:\n%s", err, out)
+		} else if csr, err := x509.ParseCertificateRequest(block.Bytes); err != nil {
+			t.Error(err)
+		} else {
+			keys[i] = string(csr.RawSubjectPublicKeyInfo)
+		}
+	}
+	var wg sync.WaitGroup
+	for i := 1; i < len(keys); i++ {
+		wg.Go(func() { request(i) })
+	}
+	wg.Wait()
+	request(0) // the token must still be usable
+	if got := len(slices.Compact(keys[:])); got != 1 {
+		t.Errorf("the requests are for %d different keys", got)
+	}
 }

@@ -68,6 +68,11 @@ const webKeyFile = "web-key"
 
 // webKey reads the web UI's private key, or generates the key if there is none.
 func webKey(ctx context.Context, s seal.Seal, dataDir string) (*ecdsa.PrivateKey, error) {
+	lock, err := lockDataDir(dataDir)
+	if err != nil {
+		return nil, err
+	}
+	defer lock.Close()
 	path := filepath.Join(dataDir, webKeyFile)
 	der, err := seal.ReadFile(ctx, s, path, webKeyFile)
 	defer func() { clear(der) }()
