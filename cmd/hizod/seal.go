@@ -62,7 +62,7 @@ func openSealLocked(conf config.Seal, dataDir string, log *slog.Logger) (seal.Se
 	if conf.Type != "pkcs11" {
 		return openSeal(conf, log)
 	}
-	lock, err := lockDataDir(dataDir)
+	lock, err := lockDir(dataDir)
 	if err != nil {
 		return nil, err
 	}
@@ -76,19 +76,19 @@ func openSealLocked(conf config.Seal, dataDir string, log *slog.Logger) (seal.Se
 	return s, err
 }
 
-// lockDataDir creates the data directory if necessary, and waits for an exclusive lock on it. Hold
-// the lock while creating a key that another hizod command also creates on first use. Close the
-// returned file to release the lock.
-func lockDataDir(dir string) (*os.File, error) {
+// lockDir creates a directory if necessary, and waits for an exclusive lock on it. Hold the lock
+// while creating a key or token that another hizod process may also create. Close the returned file
+// to release the lock.
+func lockDir(dir string) (*os.File, error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
-		return nil, fmt.Errorf("data_dir: %w", err)
+		return nil, err
 	}
 	f, err := os.Open(dir)
 	if err != nil {
-		return nil, fmt.Errorf("data_dir: %w", err)
+		return nil, err
 	}
 	if err := syscall.Flock(int(f.Fd()), syscall.LOCK_EX); err != nil {
-		return nil, errors.Join(fmt.Errorf("lock data_dir: %w", err), f.Close())
+		return nil, errors.Join(fmt.Errorf("lock %s: %w", dir, err), f.Close())
 	}
 	return f, nil
 }

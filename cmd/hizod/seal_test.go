@@ -185,32 +185,43 @@ func TestMemberWithoutItsTPMFileGetsNoNewKeys(t *testing.T) {
 	n.fails("belongs to a member", "tpm", "identity", "recover")
 }
 
-// Commands that run during a node's first start share the keys that are created on first use: the
-// identity key, the local key and the web UI's key. One run of web-request creates all three.
+// Concurrent commands on a new node must share everything that is created on first use. The softhsm
+// command creates the token, and web-request creates the identity key, the local key and the web
+// UI's key.
 func TestConcurrentFirstUse_Slow(t *testing.T) {
 	n := newTokenNode(t)
 	program, err := buildServer()
 	n.must(err)
-	token, err := softhsm.ProvisionWithPINFile(t.TempDir(), n.cfg.Seal.PKCS11.TokenLabel, n.cfg.Seal.PKCS11.PINFile)
-	n.must(err)
-	path := filepath.Join(t.TempDir(), "hizod.yaml")
-	n.must(os.WriteFile(path, []byte(strings.Replace(n.config, "data_dir: "+n.cfg.DataDir, "data_dir: "+t.TempDir(), 1)), 0o600))
+	dir := t.TempDir()
+	path, tokens := filepath.Join(dir, "hizod.yaml"), filepath.Join(dir, "hsm")
+	fresh := strings.NewReplacer(
+		"data_dir: "+n.cfg.DataDir, "data_dir: "+filepath.Join(dir, "data"), n.module.Path, n.cfg.Seal.PKCS11.Module)
+	n.must(os.WriteFile(path, []byte(fresh.Replace(n.config)), 0o600))
+	hizod := func(args ...string) []byte {
+		cmd := exec.CommandContext(t.Context(), program, append(args, "--config", path)...)
+		cmd.Env = append(os.Environ(), softhsm.ConfEnv+"="+filepath.Join(tokens, "softhsm2.conf"))
+		out, err := cmd.CombinedOutput()
+		if err != nil {
+			t.Errorf("hizod %s: %v:\n%s", args[0], err, out)
+		}
+		return out
+	}
+	var wg sync.WaitGroup
+	for range 8 {
+		wg.Go(func() { hizod("softhsm", "--dir", tokens) })
+	}
+	wg.Wait()
 
 	var keys [8]string
 	request := func(i int) {
-		cmd := exec.CommandContext(t.Context(), program, "web-request", "--config", path)
-		cmd.Env = append(os.Environ(), token.Env())
-		out, err := cmd.CombinedOutput()
-		block, _ := pem.Decode(out)
-		if err != nil || block == nil {
-			t.Errorf("hizod web-request: %v:\n%s", err, out)
+		if block, _ := pem.Decode(hizod("web-request")); block == nil {
+			t.Error("hizod web-request printed no request")
 		} else if csr, err := x509.ParseCertificateRequest(block.Bytes); err != nil {
 			t.Error(err)
 		} else {
 			keys[i] = string(csr.RawSubjectPublicKeyInfo)
 		}
 	}
-	var wg sync.WaitGroup
 	for i := 1; i < len(keys); i++ {
 		wg.Go(func() { request(i) })
 	}

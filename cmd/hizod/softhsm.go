@@ -28,6 +28,11 @@ func (c *softhsmCmd) Run(out output) error {
 		return fmt.Errorf("seal.pkcs11.module: %s is not SoftHSM2: create the token with the tools of that module's vendor",
 			p.Module)
 	}
+	lock, err := lockDir(c.Dir)
+	if err != nil {
+		return err
+	}
+	defer lock.Close()
 	token, err := softhsm.ProvisionWithPINFile(c.Dir, p.TokenLabel, p.PINFile)
 	if err != nil {
 		return err

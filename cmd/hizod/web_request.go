@@ -68,7 +68,7 @@ const webKeyFile = "web-key"
 
 // webKey reads the web UI's private key, or generates the key if there is none.
 func webKey(ctx context.Context, s seal.Seal, dataDir string) (*ecdsa.PrivateKey, error) {
-	lock, err := lockDataDir(dataDir)
+	lock, err := lockDir(dataDir)
 	if err != nil {
 		return nil, err
 	}
