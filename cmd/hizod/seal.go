@@ -54,10 +54,10 @@ func openNodeSeal(cfg *config.Config, log *slog.Logger) (seal.Seal, error) {
 	return s, err
 }
 
-// openSealLocked is like openSeal, but lets only one of the node's processes at a time open a
-// PKCS #11 token, and creates a new node's local key before the next one can. PKCS #11 cannot
-// create a key only if it is absent, so concurrent processes would each create one with the same
-// label. The other seals have their own locks, or create no keys.
+// openSealLocked calls openSeal. For a PKCS #11 token, it holds a lock on dataDir during the call.
+// On a new node, it also creates the key that encrypts the node's own files (seal.Local) under that
+// lock. PKCS #11 has no atomic create-if-absent operation, so without the lock, concurrent
+// processes would each create a key with the same label.
 func openSealLocked(conf config.Seal, dataDir string, log *slog.Logger) (seal.Seal, error) {
 	if conf.Type != "pkcs11" {
 		return openSeal(conf, log)
