@@ -268,19 +268,26 @@ func (s *Server) admitStream(ctx context.Context, a *admission) error {
 	if err := a.hold(ctx, a.streams, who, who.Client(), 1, gate.TooManyCalls); err != nil {
 		return err
 	}
-	go func() {
-		ticker := time.NewTicker(s.limits.TokenCheck)
-		defer ticker.Stop()
-		for {
-			select {
-			case <-ctx.Done():
-				return
-			case <-ticker.C:
-				if s.gate.TokenOwner(ctx) == "" {
-					a.cancel(apierror.New(hizov1.ReasonUnauthenticated))
-				}
+	s.openStreams.Store(a, ctx)
+	context.AfterFunc(ctx, func() { s.openStreams.Delete(a) })
+	return nil
+}
+
+// checkStreamTokens periodically cancels the streams whose tokens are no longer valid, until
+// Shutdown. One pass over all streams costs less than a goroutine and a timer for each.
+func (s *Server) checkStreamTokens() {
+	ticker := time.NewTicker(s.limits.TokenCheck)
+	defer ticker.Stop()
+	for {
+		select {
+		case <-s.ctx.Done():
+			return
+		case <-ticker.C:
+		}
+		for a, ctx := range s.openStreams.Range {
+			if s.gate.TokenOwner(ctx.(context.Context)) == "" {
+				a.(*admission).cancel(apierror.New(hizov1.ReasonUnauthenticated))
 			}
 		}
-	}()
-	return nil
+	}
 }

@@ -112,6 +112,7 @@ type Server struct {
 
 	// Limits on the number of open streams and of concurrent web UI requests.
 	streams, webRequests *limit.Pool
+	openStreams          sync.Map // *admission to the stream's context; see checkStreamTokens
 
 	ctx  context.Context // canceled by Shutdown to end open streams and background work
 	stop context.CancelFunc
@@ -181,6 +182,7 @@ func New(c Config) *Server {
 	}
 	go func() { _ = s.http.Serve(port) }() // runs until Shutdown
 	s.wg.Go(func() { s.gate.Run(s.ctx) })
+	s.wg.Go(s.checkStreamTokens)
 	return s
 }
 
