@@ -150,7 +150,7 @@ func parse(c *grammar, args []string) (*kong.Context, error) {
 		root := &struct {
 			cli.Globals `group:"globals"`
 		}{}
-		if parser, err := newParser(root, command); err == nil {
+		if parser, err := newParser(root, command...); err == nil {
 			if parsed, err := parser.Parse(args); err == nil {
 				c.Globals = root.Globals
 				return parsed, nil
@@ -168,29 +168,46 @@ func parse(c *grammar, args []string) (*kong.Context, error) {
 	return parsed, nil
 }
 
-// namedCommand returns a parser option that defines only the first top-level command named in args.
-// It returns nil if args name no command. It also returns nil for help, the man page and shell
-// completion, which need all commands.
-func namedCommand(args []string) kong.Option {
+// namedCommand returns parser options that define only the first top-level command named in args,
+// and only its first named subcommand. It returns nil if args name no command. It also returns nil
+// for help, the man page and shell completion, which need all commands.
+func namedCommand(args []string) []kong.Option {
 	if i := slices.Index(args, "--"); i >= 0 {
 		args = args[:i] // the rest belongs to the job, as in `hizo run -- psql -h HOST`
 	}
 	if slices.Contains(args, "--help") || slices.Contains(args, "-h") {
 		return nil
 	}
-	for _, arg := range args {
-		for field := range reflect.TypeFor[grammar]().Fields() {
-			if _, ok := field.Tag.Lookup("cmd"); !ok ||
-				arg != cmp.Or(field.Tag.Get("name"), strings.ToLower(field.Name)) {
-				continue
+	i, field := firstCommand(reflect.TypeFor[grammar](), args)
+	if i < 0 || field.Name == "Man" || field.Name == "Complete" {
+		return nil
+	}
+	options := []kong.Option{
+		kong.DynamicCommand(args[i], field.Tag.Get("help"), "", reflect.New(field.Type).Interface()),
+	}
+	if j, named := firstCommand(field.Type, args[i+1:]); j >= 0 {
+		var others []string
+		for sub := range field.Type.Fields() {
+			if _, ok := sub.Tag.Lookup("cmd"); ok && sub.Name != named.Name {
+				others = append(others, sub.Name)
 			}
-			if field.Name == "Man" || field.Name == "Complete" {
-				return nil
+		}
+		options = append(options, kong.IgnoreFields("^"+field.Type.Name()+`\.(`+strings.Join(others, "|")+")$"))
+	}
+	return options
+}
+
+// firstCommand returns the index of the first argument that names a command of the struct type
+// parent, and the command's field. The index is -1 if there is none.
+func firstCommand(parent reflect.Type, args []string) (int, reflect.StructField) {
+	for i, arg := range args {
+		for field := range parent.Fields() {
+			if _, ok := field.Tag.Lookup("cmd"); ok && arg == cmp.Or(field.Tag.Get("name"), strings.ToLower(field.Name)) {
+				return i, field
 			}
-			return kong.DynamicCommand(arg, field.Tag.Get("help"), "", reflect.New(field.Type).Interface())
 		}
 	}
-	return nil
+	return -1, reflect.StructField{}
 }
 
 func newParser(grammar any, more ...kong.Option) (*kong.Kong, error) {
