@@ -176,8 +176,8 @@ func (s *Store) Secret(vault, path string) (Secret, bool) {
 
 // Secrets lists up to `limit` secrets in a vault whose paths have the given prefix. The list starts
 // with the first path greater than `after`.
-func (s *Store) Secrets(vault, prefix, after string, limit int) []Secret {
-	var out []Secret
+func (s *Store) Secrets(vault, prefix, after string, limit int) []*Secret {
+	var out []*Secret
 	root := ObjSecret(vault, "")
 	from := ""
 	if after != "" {
@@ -187,7 +187,7 @@ func (s *Store) Secrets(vault, prefix, after string, limit int) []Secret {
 		if len(out) == limit {
 			break
 		}
-		out = append(out, *o.(*Secret))
+		out = append(out, o.(*Secret))
 	}
 	return out
 }

@@ -151,13 +151,13 @@ func (in *Injectable) Candidates(ctx context.Context, store *fsm.Store, after st
 			}
 		}
 	}
-	page := func(vault, after string) (secrets []fsm.Secret) {
+	page := func(vault, after string) (secrets []*fsm.Secret) {
 		if whole[vault] {
 			return store.Secrets(vault, "", after, 256)
 		}
 		for _, path := range slices.Compact(slices.Sorted(slices.Values(named[vault]))) {
 			if secret, ok := store.Secret(vault, path); ok && path > after {
-				secrets = append(secrets, secret)
+				secrets = append(secrets, &secret)
 			}
 		}
 		return secrets
@@ -173,7 +173,7 @@ func (in *Injectable) Candidates(ctx context.Context, store *fsm.Store, after st
 			}
 			for secrets := page(vault, path); len(secrets) > 0; secrets = page(vault, path) {
 				for _, secret := range secrets {
-					if path = secret.Path; ctx.Err() != nil || !yield(vault, secret) {
+					if path = secret.Path; ctx.Err() != nil || !yield(vault, *secret) {
 						return
 					}
 				}

@@ -1,11 +1,12 @@
 package request
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"iter"
-	"maps"
 	"slices"
+	"strings"
 
 	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
@@ -56,18 +57,25 @@ func FillPage[T any, M proto.Message](r *Page, list iter.Seq2[string, T], show f
 // request, because a response may carry names and proofs in addition to a secret value.
 func (l *Limits) MaxResponseSize() int { return 2 * l.Message }
 
-// SortedAfter returns the items whose cursors sort after the given one, in order. Cursors must be
-// unique.
+// SortedAfter returns the items whose cursors sort after the given one, in order. Of items with
+// the same cursor, it returns the last.
 func SortedAfter[T any](items []T, after string, cursor func(T) string) iter.Seq2[string, T] {
 	return func(yield func(string, T) bool) {
-		left := make(map[string]T)
-		for _, item := range items {
+		type position struct {
+			cursor string
+			index  int
+		}
+		left := make([]position, 0, len(items))
+		for i, item := range items {
 			if c := cursor(item); c > after {
-				left[c] = item
+				left = append(left, position{c, i})
 			}
 		}
-		for _, c := range slices.Sorted(maps.Keys(left)) {
-			if !yield(c, left[c]) {
+		slices.SortFunc(left, func(a, b position) int {
+			return cmp.Or(strings.Compare(a.cursor, b.cursor), b.index-a.index)
+		})
+		for _, p := range slices.CompactFunc(left, func(a, b position) bool { return a.cursor == b.cursor }) {
+			if !yield(p.cursor, items[p.index]) {
 				return
 			}
 		}

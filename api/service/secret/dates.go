@@ -63,7 +63,7 @@ func expiryChange(a *gate.Attempt, req *hizov1.PutMetadataRequest) (none fsm.Dat
 }
 
 // summarize describes a secret for List and Versions.
-func summarize(store *fsm.Store, sec fsm.Secret, now int64) *hizov1.ListSecretsResponse_Item {
+func summarize(store *fsm.Store, sec *fsm.Secret, now int64) *hizov1.ListSecretsResponse_Item {
 	metadata, _ := store.Metadata(sec.Vault, sec.Path)
 	age := store.SecretAge(sec.Vault, sec.Path)
 	item := &hizov1.ListSecretsResponse_Item{

@@ -275,9 +275,9 @@ func (s *Service) List(ctx context.Context, req *hizov1.ListSecretsRequest) (*hi
 			return nil, apierror.New(hizov1.ReasonNotFound)
 		}
 		found, now := findSecrets(res.Store, req, only, limit+1), res.Now
-		list := request.SortedAfter(found, req.GetAfter(), func(sec fsm.Secret) string { return sec.Path })
+		list := request.SortedAfter(found, req.GetAfter(), func(sec *fsm.Secret) string { return sec.Path })
 		items, next := request.FillPage(s.limits.NewPage(limit), list,
-			func(sec fsm.Secret) *hizov1.ListSecretsResponse_Item { return summarize(res.Store, sec, now) })
+			func(sec *fsm.Secret) *hizov1.ListSecretsResponse_Item { return summarize(res.Store, sec, now) })
 		continuation, err := res.PageContinuation(req, next)
 		return &hizov1.ListSecretsResponse{
 			Items: items, More: next != "", MaxAgeSeconds: res.Store.MaxAge(vault) / 1000, Continuation: continuation,
@@ -288,13 +288,13 @@ func (s *Service) List(ctx context.Context, req *hizov1.ListSecretsRequest) (*hi
 // findSecrets returns the secrets that match a request. The result includes the first `limit`
 // matches, and may include more. If `only` is not empty, the result is restricted to secrets at or
 // below those paths, and may be unsorted and contain duplicates.
-func findSecrets(store *fsm.Store, req *hizov1.ListSecretsRequest, only []string, limit int) (found []fsm.Secret) {
+func findSecrets(store *fsm.Store, req *hizov1.ListSecretsRequest, only []string, limit int) (found []*fsm.Secret) {
 	if len(only) == 0 {
 		return store.Secrets(req.GetVault(), req.GetPrefix(), req.GetAfter(), limit)
 	}
 	for _, path := range only {
 		if sec, ok := store.Secret(req.GetVault(), path); ok {
-			found = append(found, sec)
+			found = append(found, &sec)
 		}
 		found = append(found, store.Secrets(req.GetVault(), path+"/", req.GetAfter(), limit)...)
 	}
@@ -317,7 +317,7 @@ func (s *Service) Versions(ctx context.Context, req *hizov1.VersionsRequest) (*h
 		func(res *gate.Result) (*hizov1.VersionsResponse, error) {
 			out, err := versionsOf(res.Store, req.GetVault(), req.GetPath(), req.GetWithMetadata())
 			if head, ok := res.Store.Secret(req.GetVault(), req.GetPath()); ok && err == nil {
-				out.Summary, out.WriteRestriction = summarize(res.Store, head, res.Time), restriction
+				out.Summary, out.WriteRestriction = summarize(res.Store, &head, res.Time), restriction
 			}
 			return out, err
 		})
