@@ -87,6 +87,7 @@ type admission struct {
 	// ceremony is true for a call that initializes or unseals the cluster.
 	ceremony bool
 	timing   bool // the timer has been reset to Limits.UnauthenticatedCallTimeout
+	skipped  bool // used only by cancelUnauthenticated
 
 	mu        sync.Mutex
 	held      []*limit.Slot // memory and stream slots, held until the handler returns
@@ -276,18 +277,26 @@ func (s *Server) admitStream(ctx context.Context, a *admission) error {
 // checkStreamTokens periodically cancels the streams whose tokens are no longer valid, until
 // Shutdown. One pass over all streams costs less than a goroutine and a timer for each.
 func (s *Server) checkStreamTokens() {
-	ticker := time.NewTicker(s.limits.TokenCheck)
+	ticker := time.NewTicker(s.limits.TokenCheck / 2) // a new stream is checked in its second pass
 	defer ticker.Stop()
 	for {
 		select {
 		case <-s.ctx.Done():
 			return
 		case <-ticker.C:
+			cancelUnauthenticated(&s.openStreams, s.gate.TokenOwner)
 		}
-		for a, ctx := range s.openStreams.Range {
-			if s.gate.TokenOwner(ctx.(context.Context)) == "" {
-				a.(*admission).cancel(apierror.New(hizov1.ReasonUnauthenticated))
-			}
+	}
+}
+
+// cancelUnauthenticated cancels the streams whose tokens have no owner. It skips a stream the first
+// time, so that a short request that ends its own session, such as a logout, can send its response.
+func cancelUnauthenticated(streams *sync.Map, owner func(context.Context) string) {
+	for key, ctx := range streams.Range {
+		if a := key.(*admission); !a.skipped {
+			a.skipped = true
+		} else if owner(ctx.(context.Context)) == "" {
+			a.cancel(apierror.New(hizov1.ReasonUnauthenticated))
 		}
 	}
 }

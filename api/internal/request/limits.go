@@ -43,7 +43,7 @@ type Limits struct {
 	// concurrent authenticated requests from the web UI. One principal may use a quarter of
 	// OpenStreams and half of WebRequests.
 	OpenStreams, WebRequests int
-	TokenCheck               time.Duration // interval at which the token of a stream is revalidated
+	TokenCheck               time.Duration // longest time for which a stream outlives its token
 
 	// maximum number of open watch streams per node and per principal, respectively
 	Watchers, WatchersEach int
