@@ -175,7 +175,8 @@ func namedCommand(args []string) []kong.Option {
 	if i := slices.Index(args, "--"); i >= 0 {
 		args = args[:i] // the rest belongs to the job, as in `hizo run -- psql -h HOST`
 	}
-	if slices.Contains(args, "--help") || slices.Contains(args, "-h") {
+	asksForHelp := func(arg string) bool { return strings.HasPrefix(arg, "--help") || strings.HasPrefix(arg, "-h") }
+	if slices.ContainsFunc(args, asksForHelp) {
 		return nil
 	}
 	i, field := firstCommand(reflect.TypeFor[grammar](), args)

@@ -36,8 +36,10 @@ func TestJobArgumentsDoNotBuildTheWholeGrammar(t *testing.T) {
 	if namedCommand([]string{"run", "--", "psql", "-h", "db", "--help"}) == nil {
 		t.Error("the job's flags were taken as a request for help")
 	}
-	if namedCommand([]string{"run", "-h", "--", "psql"}) != nil {
-		t.Error("a request for help got the reduced grammar")
+	for _, help := range []string{"-h", "-hh", "--help", "--help=true"} {
+		if namedCommand([]string{"run", help, "--", "psql"}) != nil {
+			t.Errorf("%s got the reduced grammar", help)
+		}
 	}
 }
 
