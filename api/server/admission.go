@@ -232,9 +232,7 @@ func (s *Server) requestArrived(ctx context.Context, a *admission) error {
 		a.timing = true
 		a.timer.Reset(s.limits.UnauthenticatedCallTimeout)
 		if a.ceremony {
-			// Release the concurrency slot. While the call holds the slot, a new client could evict
-			// it and so cancel the call.
-			a.slot.Release()
+			a.slot.Release() // otherwise a new client could take the slot, and so cancel the call
 		}
 	}
 	return nil
@@ -251,9 +249,8 @@ func (s *Server) tokenAccepted(ctx context.Context) {
 	}
 }
 
-// admitStream charges a stream to the principal's limit on open streams. It also arranges for the
-// stream to be canceled when the caller's token becomes invalid, in case the handler does not
-// notice that itself.
+// admitStream charges a stream to the principal's limit on open streams, and registers it for
+// checkStreamTokens, because its handler may not notice that the token has become invalid.
 func (s *Server) admitStream(ctx context.Context, a *admission) error {
 	if a.streams == nil {
 		return nil
