@@ -12,7 +12,9 @@ $SIG{PIPE} = 'IGNORE';    # a process that dies without printing would make the 
 sub ask {
     socket(my $conn, AF_UNIX, SOCK_STREAM, 0) or die $!;
     connect($conn, pack_sockaddr_un($path)) or die $!;
-    syswrite $conn, "GET $_[0] HTTP/1.0\r\n\r\n";
+    # The agent closes a connection that sends nothing for 10 seconds. Among thousands of runnable
+    # processes, this one can wait that long for a CPU.
+    defined syswrite $conn, "GET $_[0] HTTP/1.0\r\n\r\n" or return $!{EPIPE} ? ask(@_) : die $!;
     sysread $conn, my $response, 1024;
     $response =~ /^\S+ 200/ or die "rejected: $response";
     return $conn;
