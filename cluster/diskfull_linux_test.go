@@ -148,9 +148,18 @@ func testDiskFull(t *testing.T) {
 		t.Error("a node whose disk is full leads")
 	}
 	w.size.Store(100)
+	w.progress(t, 2) // the first of these may still be large
 
-	// When all disks are full, writes are rejected with an explicit error. The large records may
-	// still be flushed, and a node halts if a flush fails, so leave room for that.
+	// A node halts if a flush fails. Flush the large records now, so that later flushes fit in the
+	// 1 MiB that is left below.
+	large := c.Leader().Store().Position().Index
+	for _, n := range c.Nodes {
+		if n != first {
+			c.Await(n.ID+" has flushed", func() bool { return n.Store().Position().Index >= large && n.Snapshot() == nil })
+		}
+	}
+
+	// When all disks are full, writes are rejected with an explicit error.
 	for _, n := range c.Nodes {
 		if n != first {
 			empty = append(empty, fill(n, 1<<20))

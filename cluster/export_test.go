@@ -97,10 +97,13 @@ func (n *Node) ProposeDeal(ctx context.Context) (uint64, error) {
 // share file.
 func (n *Node) HeldDeals() ([]uint64, error) { return n.keys.Shares.Deals() }
 
+// Snapshot takes a snapshot, which flushes the state to disk.
+func (n *Node) Snapshot() error { return n.replica.Raft.Snapshot().Error() }
+
 // Compact takes a snapshot, and deletes the log before it as far as Raft allows.
 func (n *Node) Compact() error {
 	n.replica.Reconfigure(func(c *raft.Config) { c.TrailingLogs = 1 })
-	return n.replica.Raft.Snapshot().Error()
+	return n.Snapshot()
 }
 
 // FirstLog returns the first index in this node's log.
