@@ -256,6 +256,7 @@ func FuzzParse(f *testing.F) {
 	f.Add(strings.Replace(text, "A", "B", 1))
 	f.Add(encryptedvar.Prefix + strings.Repeat("A", 2000))
 	f.Add("hizo:v2:" + text)
+	f.Add(encryptedvar.Prefix + "AAAA" + text[len(encryptedvar.Prefix)+4:]) // names another key
 	f.Fuzz(func(t *testing.T, s string) {
 		parsed, err := encryptedvar.Parse(s)
 		if err != nil {
@@ -267,7 +268,6 @@ func FuzzParse(f *testing.F) {
 		if parsed.Text() != s || parsed.Expires <= 0 {
 			t.Errorf("%q is read as %+v", s, parsed)
 		}
-		parsed.KeyID = encryptedvar.KeyID(k.Public()) // pretend that the ciphertext names the right key
 		if value, err := parsed.Open(k, target); err == nil && s != text {
 			t.Errorf("%q opens as %q", s, value.Reveal())
 		}
