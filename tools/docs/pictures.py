@@ -153,7 +153,7 @@ def benchmark():
     charts = (
         ("Audited reads per second, 64 clients (higher is better)", ("Hizo", 3854), ("Vault 2.0.1", 1372)),
         ("Writes per second, 64 clients (higher is better)", ("Hizo", 1830), ("Vault 2.0.1", 348)),
-        ("Seconds to start 2,000 jobs at once (lower is better)", ("Hizo", 8.1), ("Vault 2.0.1", 29.5), ("Vault 2.0.1, best case", 6.6)),
+        ("Seconds to start 2,000 jobs at once (lower is better)", ("Hizo", 9.1), ("Vault 2.0.1", 36.7), ("Vault 2.0.1, best case", 7.6)),
     )  # fmt: skip
     y = 30
     for title, *bars in charts:
