@@ -150,8 +150,8 @@ func testDiskFull(t *testing.T) {
 	w.size.Store(100)
 	w.progress(t, 2) // the first of these may still be large
 
-	// A node halts if a flush fails. Flush the large records now, so that later flushes fit in the
-	// 1 MiB that is left below.
+	// The next step leaves only 1 MiB free, and a node halts if it cannot write its state to disk.
+	// So write the large records to disk first.
 	large := c.Leader().Store().Position().Index
 	for _, n := range c.Nodes {
 		if n != first {

@@ -249,8 +249,8 @@ func (s *Server) tokenAccepted(ctx context.Context) {
 	}
 }
 
-// admitStream charges a stream to the principal's limit on open streams, and registers it for
-// checkStreamTokens, because its handler may not notice that the token has become invalid.
+// admitStream counts a stream toward the caller's limit on open streams. It also registers the
+// stream with checkStreamTokens, which cancels it if the caller's token becomes invalid.
 func (s *Server) admitStream(ctx context.Context, a *admission) error {
 	if a.streams == nil {
 		return nil
