@@ -151,8 +151,8 @@ def benchmark():
     """The figures are those of docs/reference/benchmarks.md."""
     p = Picture("benchmark", "Hizo compared with Vault", 800, 390)
     charts = (
-        ("Audited reads per second, 64 clients (higher is better)", ("Hizo", 3854), ("Vault 2.0.1", 1372)),
-        ("Writes per second, 64 clients (higher is better)", ("Hizo", 1830), ("Vault 2.0.1", 348)),
+        ("Audited reads per second, 64 clients (higher is better)", ("Hizo", 4210), ("Vault 2.0.1", 1348)),
+        ("Writes per second, 64 clients (higher is better)", ("Hizo", 2002), ("Vault 2.0.1", 293)),
         ("Seconds to start 2,000 jobs at once (lower is better)", ("Hizo", 9.1), ("Vault 2.0.1", 36.7), ("Vault 2.0.1, best case", 7.6)),
     )  # fmt: skip
     y = 30
