@@ -304,6 +304,30 @@ func From(err error) *Error {
 	return &Error{Reason: hizov1.ReasonInternal, Cause: err}
 }
 
+// AfterDeadline returns the error of a call to the given method that has ended with err, which may
+// be nil. If the call's deadline has not passed, it returns err.
+//
+// Otherwise the deadline may have cut the work short, so err may blame a healthy server, and a
+// response may be incomplete. AfterDeadline then returns an error with the code DeadlineExceeded,
+// as the client's own timer would. Only a mutation that succeeded keeps its result.
+func AfterDeadline(ctx context.Context, method string, err error) error {
+	// Compare the time, because a connection with the same deadline can fail before ctx is done.
+	if deadline, ok := ctx.Deadline(); !ok || time.Now().Before(deadline) {
+		return err
+	}
+	e := &Error{Reason: hizov1.ReasonCanceled, Message: "the deadline has passed: retry, and allow more time"}
+	if strings.HasPrefix(method, "/hizo.") && !hizov1.Repeatable(method) {
+		if err == nil {
+			return nil
+		}
+		e.Reason = hizov1.ReasonUnknownOutcome
+		e.Message = "the deadline has passed, and " + reasons[e.Reason].next
+	}
+	st := e.GRPCStatus().Proto()
+	st.Code = int32(codes.DeadlineExceeded)
+	return status.ErrorProto(st)
+}
+
 // FromResult converts the state machine's result for a command to an error. It returns nil for
 // CodeOK.
 func FromResult(r fsm.Result) error {

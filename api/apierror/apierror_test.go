@@ -1,6 +1,7 @@
 package apierror
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"go/ast"
@@ -11,6 +12,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"google.golang.org/genproto/googleapis/rpc/errdetails"
 	"google.golang.org/grpc/codes"
@@ -230,5 +232,38 @@ func TestTypedErrors(t *testing.T) {
 	}
 	if From(nil) != nil {
 		t.Error("nil is an error")
+	}
+}
+
+// After the deadline, every result becomes DeadlineExceeded, except for a successful mutation.
+func TestAfterDeadline(t *testing.T) {
+	running, cancel := context.WithTimeout(t.Context(), time.Hour)
+	defer cancel()
+	expired, cancel := context.WithDeadline(t.Context(), time.Now())
+	defer cancel()
+	results := []error{nil}
+	for reason := range reasons {
+		results = append(results, New(reason))
+	}
+	for method, reason := range map[string]string{
+		hizov1.SecretService_Put_FullMethodName:  hizov1.ReasonUnknownOutcome,
+		hizov1.SecretService_List_FullMethodName: hizov1.ReasonCanceled,
+		"/grpc.health.v1.Health/Check":           hizov1.ReasonCanceled,
+	} {
+		for _, result := range results {
+			for _, ctx := range []context.Context{t.Context(), running} {
+				if got := AfterDeadline(ctx, method, result); !errors.Is(got, result) {
+					t.Errorf("%s in time: %v became %v", method, result, got)
+				}
+			}
+			got := status.Convert(AfterDeadline(expired, method, result))
+			if result == nil && reason == hizov1.ReasonUnknownOutcome {
+				if got != nil {
+					t.Errorf("%s succeeded, but reports %v", method, got)
+				}
+			} else if got.Code() != codes.DeadlineExceeded || got.Details()[0].(*errdetails.ErrorInfo).GetReason() != reason {
+				t.Errorf("%s: %v became %v, want DeadlineExceeded with %s", method, result, got, reason)
+			}
+		}
 	}
 }

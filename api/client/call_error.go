@@ -42,7 +42,7 @@ func (k *call) giveUpError(cause error) error {
 	}
 	e, ok := errors.AsType[*Error](k.last)
 	_, away := errors.AsType[*ConnectError](k.last)
-	cut := ok && e.Reason == "" && e.Code == codes.DeadlineExceeded // the deadline passed during an attempt
+	cut := ok && e.Code == codes.DeadlineExceeded // the deadline passed during an attempt
 	barrier := k.leaderUnreachableError()
 	if k.notLeader != nil && (away || barrier != nil || cut && k.notLeader.Metadata[hizov1.InfoLeaderAddr] == "") {
 		e, ok = k.notLeader, true // "no leader" is more helpful than the error of the last node tried

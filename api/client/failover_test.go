@@ -272,22 +272,31 @@ func TestLongRunningCallWithoutLeaderTimesOut(t *testing.T) {
 }
 
 // If the deadline passes while a node waits for an election, the error still says that there is no
-// leader.
+// leader. It makes no difference whether the client or the node notices the deadline first.
 func TestElectionOutlastsTheCall(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		ca := newAuthority(t)
-		follower := newVirtualNode(t, ca, func(ctx context.Context, attempt int) error {
-			if attempt > 1 {
-				<-ctx.Done()
+	for first, wait := range map[string]func(context.Context) error{
+		"client": func(ctx context.Context) error { <-ctx.Done(); return notLeader("") },
+		"node": func(ctx context.Context) error {
+			deadline, _ := ctx.Deadline()
+			time.Sleep(time.Until(deadline) - 2010*time.Microsecond) // virtual time; a round trip takes 2 ms
+			return rejection(codes.DeadlineExceeded, hizov1.ReasonCanceled, nil)
+		},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			ca := newAuthority(t)
+			follower := newVirtualNode(t, ca, func(ctx context.Context, attempt int) error {
+				if attempt > 1 {
+					return wait(ctx)
+				}
+				return notLeader("")
+			})
+			c := newClient(t, ca, func(cfg *client.Config) { cfg.Timeout = 300 * time.Millisecond }, follower)
+			if err := whoAmI(t, c); !client.IsReason(err, hizov1.ReasonNotLeader) ||
+				!strings.Contains(err.Error(), "no leader that can be reached") {
+				t.Errorf("the %s was first: %v", first, err)
 			}
-			return notLeader("")
 		})
-		c := newClient(t, ca, func(cfg *client.Config) { cfg.Timeout = 300 * time.Millisecond }, follower)
-		if err := whoAmI(t, c); !client.IsReason(err, hizov1.ReasonNotLeader) ||
-			!strings.Contains(err.Error(), "no leader that can be reached") {
-			t.Errorf("%v", err)
-		}
-	})
+	}
 }
 
 // A client that saw the leader fail reports this in its requests to the followers. The followers

@@ -73,7 +73,7 @@ func (s *Server) serveRoute(w http.ResponseWriter, r *http.Request, to route) {
 		case to.web:
 			writeWebError(x, err)
 		default:
-			_ = s.connectErrors.Write(x, r, connectError(r.Context(), err))
+			_ = s.connectErrors.Write(x, r, connectError(err))
 		}
 	}
 	unread := !x.arrived && r.ProtoMajor == 1 && r.ContentLength != 0
@@ -378,7 +378,7 @@ func (x *exchange) FlushError() error {
 // 0, the HTTP status is derived from the error's gRPC code.
 func (x *exchange) reject(status int, err error) {
 	x.WriteHeader(status)
-	_ = x.s.connectErrors.Write(x, &http.Request{}, connectError(context.Background(), err))
+	_ = x.s.connectErrors.Write(x, &http.Request{}, connectError(err))
 }
 
 // requireMethod reports whether the request's HTTP method is `verb`. If not, it responds with

@@ -91,7 +91,7 @@ func (s *Server) connectHandler(m *rpc) http.Handler {
 			func(ctx context.Context, req *connect.Request[encoded], out *connect.ServerStream[proto.Message]) error {
 				disableProxyBuffering(out.ResponseHeader())
 				call := &httpCall{rpc: m, s: s, decode: req.Msg.decode, header: out.ResponseHeader().Add}
-				return connectError(ctx, call.runStream(ctx, func(m proto.Message) error { return out.Send(&m) }))
+				return connectError(call.runStream(ctx, func(m proto.Message) error { return out.Send(&m) }))
 			}, options)
 	}
 	return connect.NewUnaryHandler(m.name,
@@ -106,18 +106,18 @@ func (s *Server) connectHandler(m *rpc) http.Handler {
 				if m.changes && req.Peer().Protocol == connect.ProtocolConnect {
 					err = abortIfOutcomeUnknown(err)
 				}
-				return nil, connectError(ctx, err)
+				return nil, connectError(err)
 			}
 			return connect.NewResponse(&out), nil
 		}, options)
 }
 
 // abortIfOutcomeUnknown changes the error code to Aborted (HTTP 409) if a failed mutation may still
-// have taken effect. With HTTP 500, curl and many libraries would retry automatically, and could
+// have taken effect. With HTTP 5xx, curl and many libraries would retry automatically, and could
 // apply the mutation twice.
 func abortIfOutcomeUnknown(err error) error {
 	st := status.Convert(err).Proto()
-	if code := codes.Code(st.Code); code == codes.Unknown || code == codes.Internal {
+	if code := codes.Code(st.Code); code == codes.Unknown || code == codes.Internal || code == codes.DeadlineExceeded {
 		st.Code = int32(codes.Aborted)
 	}
 	return status.ErrorProto(st)
@@ -129,16 +129,12 @@ func disableProxyBuffering(h http.Header) { h.Set("X-Accel-Buffering", "no") }
 
 // connectError converts a gRPC status error to a Connect error with the same code, message and
 // details. It returns nil for nil.
-func connectError(ctx context.Context, err error) error {
+func connectError(err error) error {
 	if err == nil {
 		return nil
 	}
 	st := status.Convert(err)
-	code := connect.Code(st.Code())
-	if code == connect.CodeCanceled && errors.Is(ctx.Err(), context.DeadlineExceeded) {
-		code = connect.CodeDeadlineExceeded
-	}
-	out := connect.NewError(code, errors.New(st.Message()))
+	out := connect.NewError(connect.Code(st.Code()), errors.New(st.Message()))
 	for _, d := range st.Details() {
 		info, ok := d.(*errdetails.ErrorInfo)
 		if !ok {

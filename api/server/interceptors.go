@@ -157,7 +157,7 @@ func (s *Server) reportPanic(method string, p any) error {
 // principal or the resource, which belong in the audit log. Request and response bodies are not
 // logged anywhere.
 func (s *Server) finishCall(ctx context.Context, method string, begin time.Time, err error) error {
-	err = s.toStatusError(ctx, method, err)
+	err = apierror.AfterDeadline(ctx, method, s.toStatusError(ctx, method, err))
 	s.metrics.observeRequest(method, status.Code(err), begin)
 	if s.log.Enabled(ctx, slog.LevelDebug) {
 		s.log.Debug("request", "method", method, "code", status.Code(err), "client", gate.ClientAddr(ctx), "took",
