@@ -98,3 +98,18 @@ func Size(n int64) string {
 	}
 	return fmt.Sprintf("%.1f KiB", float64(n)/(1<<10))
 }
+
+// Plural returns an integer and a noun, such as "1 secret" or "2 policies".
+func Plural(n any, noun string) string {
+	count := fmt.Sprint(n)
+	switch {
+	case count == "1":
+	case strings.HasSuffix(noun, "cy"), strings.HasSuffix(noun, "ty"), strings.HasSuffix(noun, "ry"):
+		noun = noun[:len(noun)-1] + "ies"
+	case strings.HasSuffix(noun, "s"):
+		noun += "es"
+	default:
+		noun += "s"
+	}
+	return count + " " + noun
+}

@@ -17,3 +17,14 @@ func TestPrintable(t *testing.T) {
 		}
 	}
 }
+
+func TestPlural(t *testing.T) {
+	for want, got := range map[string]string{
+		"0 members": Plural(0, "member"), "1 member": Plural(uint32(1), "member"), "2 keys": Plural(2, "key"),
+		"2 policies": Plural(2, "policy"), "3 server processes": Plural(3, "server process"),
+	} {
+		if got != want {
+			t.Errorf("got %q, want %q", got, want)
+		}
+	}
+}

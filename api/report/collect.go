@@ -162,7 +162,7 @@ func (c *collector) ages() {
 		s.add(name, strings.Join(problems, "; "), age, secret.GetOwner(), formatDate(secret.GetExpiresUnix()),
 			formatDate(secret.GetLastUsedUnix()), schedule, next)
 	}
-	s.Summary = fmt.Sprintf("%s, %d with a rotation.", count(len(c.secrets), "secret"), len(rotationOf))
+	s.Summary = fmt.Sprintf("%s, %d with a rotation.", display.Plural(len(c.secrets), "secret"), len(rotationOf))
 }
 
 // dueText describes the values of ListSecretsResponse.Item.due.
@@ -249,9 +249,9 @@ func (c *collector) permissions() {
 	}
 	if truncated > 0 {
 		s.gap("The list is truncated for %s. `hizo policy who --action` lists one action at a time.",
-			count(truncated, "secret"))
+			display.Plural(truncated, "secret"))
 	}
-	s.Summary = atLeast(s, count(len(reach), "principal")+" with access to the vault's secrets today.")
+	s.Summary = atLeast(s, display.Plural(len(reach), "principal")+" with access to the vault's secrets today.")
 	s.chart = topChart("Secrets that each principal can access", reach)
 }
 
@@ -310,7 +310,7 @@ func (c *collector) verification() {
 	s.add("first record", fmt.Sprintf("number %d, %s", r.First, formatMilli(r.FirstTime)))
 	s.add("newest checkpoint", fmt.Sprintf("%d records, %s", r.State.Size, formatMilli(r.State.Time)))
 	s.add("nodes that can sign", len(r.State.Signers), few)
-	s.Summary = fmt.Sprintf("%s verified, up to %s.", count(int(r.Records), "record"), formatMilli(r.State.Time))
+	s.Summary = fmt.Sprintf("%s verified, up to %s.", display.Plural(int(r.Records), "record"), formatMilli(r.State.Time))
 }
 
 func (c *collector) seals(members *hizov1.MembersResponse, err error) {
@@ -333,7 +333,7 @@ func (c *collector) seals(members *hizov1.MembersResponse, err error) {
 	for _, kind := range slices.Sorted(maps.Keys(kinds)) {
 		parts = append(parts, fmt.Sprint(kinds[kind], " ", kind))
 	}
-	s.Summary = count(len(s.Rows), "node") + ": " + strings.Join(parts, ", ") + "."
+	s.Summary = display.Plural(len(s.Rows), "node") + ": " + strings.Join(parts, ", ") + "."
 }
 
 func (c *collector) backups(members *hizov1.MembersResponse, membersErr error) {
@@ -361,7 +361,7 @@ func (c *collector) backups(members *hizov1.MembersResponse, membersErr error) {
 	if n == 0 {
 		s.add("", "", "", "the destination has no backup from the period")
 	}
-	s.Summary = count(n, "backup") + " from the period."
+	s.Summary = display.Plural(n, "backup") + " from the period."
 	switch verified := members.GetVerifiedBackupUnix(); {
 	case membersErr != nil:
 		s.gap("The time of the newest verified backup could not be read: %s", messageOf(membersErr))

@@ -198,12 +198,6 @@ func formatDate(unix int64) string {
 func formatMilli(ms int64) string { return formatUnix(ms / 1000) }
 
 // count returns a number with a noun, such as "1 secret" or "2 secrets".
-func count(n int, noun string) string {
-	if n != 1 {
-		noun += "s"
-	}
-	return fmt.Sprint(n, " ", noun)
-}
 
 // ExceptionsText returns the number of exceptions for a summary. It never returns 0 for a section
 // with missing data, and returns "-" for a section that only lists facts.

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/hizo/hizo/api/display"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/crypto/lazyregexp"
 )
@@ -91,13 +92,13 @@ func (c *collector) usage() {
 		return
 	}
 	c.fromLog = []*Section{access, reveals, denials}
-	reveals.Summary = atLeast(reveals, count(len(reveals.Rows), "reveal")+".")
+	reveals.Summary = atLeast(reveals, display.Plural(len(reveals.Rows), "reveal")+".")
 	who, total := denied.fill(denials)
 	denials.Summary = atLeast(denials,
-		fmt.Sprintf("%s by %s.", count(total, "denied request"), count(len(who), "principal")))
+		fmt.Sprintf("%s by %s.", display.Plural(total, "denied request"), display.Plural(len(who), "principal")))
 	denials.chart = topChart("Denials by principal", who)
 	who, total = released.fill(access)
-	access.Summary = atLeast(access, fmt.Sprintf("%s to %s.", count(total, "release"), count(len(who), "principal")))
+	access.Summary = atLeast(access, fmt.Sprintf("%s to %s.", display.Plural(total, "release"), display.Plural(len(who), "principal")))
 	access.chart = topChart("Releases by principal", who)
 	if gap == nil { // with a gap, a secret without records may have been used
 		c.addUnused(access, released)
@@ -138,7 +139,7 @@ func (c *collector) addUnused(s *Section, released tally) {
 			s.add(name, "(nobody)", "", 0)
 		}
 	}
-	s.Summary += fmt.Sprintf(" Not released: %d of %s.", len(s.Rows)-before, count(len(c.secrets), "secret"))
+	s.Summary += fmt.Sprintf(" Not released: %d of %s.", len(s.Rows)-before, display.Plural(len(c.secrets), "secret"))
 }
 
 // search visits the period's matching records. All pages together add one audit record. It returns

@@ -8,6 +8,7 @@ import (
 	"os"
 	"time"
 
+	"github.com/hizo/hizo/api/display"
 	"github.com/hizo/hizo/cluster"
 )
 
@@ -86,5 +87,5 @@ func statusLine(s cluster.Status) string {
 	if s.Sealed {
 		does += ", sealed"
 	}
-	return fmt.Sprintf("%s of cluster %s: %s; %d members", s.ID, s.ClusterName, does, len(s.Members))
+	return fmt.Sprintf("%s of cluster %s: %s; %s", s.ID, s.ClusterName, does, display.Plural(len(s.Members), "member"))
 }

@@ -16,6 +16,7 @@ import (
 
 	"github.com/hizo/hizo/api/apierror"
 	"github.com/hizo/hizo/api/auth"
+	"github.com/hizo/hizo/api/display"
 	"github.com/hizo/hizo/api/gate"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/inject"
@@ -256,7 +257,7 @@ func warnings(st cluster.Status) []string {
 			len(st.Members)))
 	}
 	if waiting > 0 {
-		out = append(out, fmt.Sprintf("%d members wait for `hizo cluster approve`", waiting))
+		out = append(out, display.Plural(waiting, "member")+" waiting for `hizo cluster approve`")
 	}
 	if st.Initialized && st.Deal == 0 {
 		out = append(out,

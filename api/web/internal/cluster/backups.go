@@ -37,11 +37,11 @@ func (v *backupsView) Retention() string {
 	case count == 0 && age == 0:
 		return "Unlimited"
 	case age == 0:
-		return frame.Plural(count, "backup")
+		return display.Plural(count, "backup")
 	case count == 0:
 		return describeSeconds(age)
 	}
-	return describeSeconds(age) + ", at least " + frame.Plural(count, "backup")
+	return describeSeconds(age) + ", at least " + display.Plural(count, "backup")
 }
 
 type backup struct{ *hizov1.Backup }

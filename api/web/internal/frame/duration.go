@@ -1,6 +1,10 @@
 package frame
 
-import "fmt"
+import (
+	"fmt"
+
+	"github.com/hizo/hizo/api/display"
+)
 
 // Durations in seconds, as the API counts them.
 const (
@@ -28,7 +32,7 @@ func Duration(seconds int64) string {
 	if seconds == 0 {
 		return "None"
 	}
-	return Plural(largestUnit(seconds))
+	return display.Plural(largestUnit(seconds))
 }
 
 // DurationFlag returns a duration for the command line, such as "30d".

@@ -2,7 +2,6 @@ package frame
 
 import (
 	"embed"
-	"fmt"
 	"html/template"
 	"io/fs"
 	"net/url"
@@ -13,6 +12,7 @@ import (
 	"unicode"
 	"unicode/utf8"
 
+	"github.com/hizo/hizo/api/display"
 	"github.com/hizo/hizo/api/name"
 	"github.com/hizo/hizo/api/requestid"
 )
@@ -23,7 +23,7 @@ var files embed.FS
 // functions are available in all templates.
 var functions = template.FuncMap{
 	"url": URL, "command": Command, "join": strings.Join, "errorMessage": ErrorMessage, "capitalize": Capitalize,
-	"plural":    Plural,
+	"plural":    display.Plural,
 	"requestID": requestid.New,
 	"unix":      func(n any) time.Time { return time.Unix(reflect.ValueOf(n).Int(), 0).UTC() },
 	"quoted":    func(text string) []string { return strings.Split(text, "`") },
@@ -58,21 +58,6 @@ func Capitalize(text string) string {
 		return ""
 	}
 	return string(unicode.ToUpper(first)) + text[size:]
-}
-
-// Plural returns an integer and a noun, such as "1 secret" or "2 policies".
-func Plural(n any, noun string) string {
-	count := fmt.Sprint(n)
-	switch {
-	case count == "1":
-	case strings.HasSuffix(noun, "cy"), strings.HasSuffix(noun, "ty"), strings.HasSuffix(noun, "ry"):
-		noun = noun[:len(noun)-1] + "ies"
-	case strings.HasSuffix(noun, "s"):
-		noun += "es"
-	default:
-		noun += "s"
-	}
-	return count + " " + noun
 }
 
 // render executes the named template. It is the only source of template.HTML in this package.

@@ -4,6 +4,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/hizo/hizo/api/display"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/web/internal/frame"
 )
@@ -45,7 +46,7 @@ func loadHealth(r *frame.Request) (*health, error) {
 	h.Keys = strings.Join(seals, " and ")
 	spare := voters - failed - (voters/2 + 1)
 	if h.Text = "The next node failure will lose quorum."; spare > 0 {
-		h.Text = "Can tolerate " + frame.Plural(spare, "node failure") + "."
+		h.Text = "Can tolerate " + display.Plural(spare, "node failure") + "."
 	}
 	switch {
 	case spare <= 0 && failed > 0:

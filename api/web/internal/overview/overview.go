@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/hizo/hizo/api/display"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/policy"
 	"github.com/hizo/hizo/api/web/internal/frame"
@@ -126,7 +127,7 @@ func (v *view) facts() string {
 }
 
 func countOf(n uint32, noun string) string {
-	_, noun, _ = strings.Cut(frame.Plural(n, noun), " ")
+	_, noun, _ = strings.Cut(display.Plural(n, noun), " ")
 	return withCommas(uint64(n)) + " " + noun
 }
 

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/hizo/hizo/api/apierror"
+	"github.com/hizo/hizo/api/display"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/name"
 	"github.com/hizo/hizo/api/policy"
@@ -165,7 +166,7 @@ func countPrincipals(rows []accessRow) string {
 			}
 		}
 		if len(found) > 0 {
-			parts = append(parts, frame.Plural(len(found), kind))
+			parts = append(parts, display.Plural(len(found), kind))
 		}
 	}
 	return strings.Join(parts, ", ")

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/hizo/hizo/api/display"
 	"github.com/hizo/hizo/api/web/internal/frame"
 )
 
@@ -153,9 +154,9 @@ func (n *node) describeConsumers(s *secret, principal string, consumers []*consu
 		}
 	}
 	if outdated > 0 {
-		n.Note, n.Tone = frame.Plural(outdated, "consumer")+" out of date", "warn"
+		n.Note, n.Tone = display.Plural(outdated, "consumer")+" out of date", "warn"
 	} else if current > 0 {
-		n.Note = fmt.Sprint(frame.Plural(current, "consumer"), " on v", s.Versions.GetCurrent())
+		n.Note = fmt.Sprint(display.Plural(current, "consumer"), " on v", s.Versions.GetCurrent())
 	}
 }
 
@@ -171,7 +172,7 @@ func limit(nodes []*node, most int, noun string) []*node {
 	})
 	rest := nodes[most-1:]
 	group := &node{
-		column: rest[0].column, Name: frame.Plural(len(rest), "more "+noun), Note: "Listed in the table", Icon: "more",
+		column: rest[0].column, Name: display.Plural(len(rest), "more "+noun), Note: "Listed in the table", Icon: "more",
 		Tone: rest[0].Tone, URL: "#paths",
 	}
 	for _, n := range rest {

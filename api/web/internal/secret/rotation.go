@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/hizo/hizo/api/display"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/web/internal/frame"
 )
@@ -156,7 +157,7 @@ func (t *timeline) steps() []step {
 	}
 	if grace.Current {
 		if retire.Unix = r.GetRetiresUnix(); t.Old.Count > 0 {
-			grace.Note = frame.Plural(t.Old.Count, "consumer") + " left"
+			grace.Note = display.Plural(t.Old.Count, "consumer") + " left"
 		}
 	}
 	return steps

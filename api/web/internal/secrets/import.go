@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/hizo/hizo/api/apierror"
+	"github.com/hizo/hizo/api/display"
 	"github.com/hizo/hizo/api/dotenv"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/api/importplan"
@@ -235,7 +236,7 @@ func (im importer) apply(r *frame.Request) (none frame.Outcome, _ error) {
 		_, err = pipelines.SetVariables(r.Step(2),
 			&hizov1.SetVariablesRequest{Vault: secret.Vault, Name: p.Pipeline.Name, Set: p.Variables.Set})
 	}
-	message := fmt.Sprintf("Imported %s into `%s`.", frame.Plural(len(p.content.Fields), "field"), secret)
+	message := fmt.Sprintf("Imported %s into `%s`.", display.Plural(len(p.content.Fields), "field"), secret)
 	return frame.Outcome{Message: message, Block: "secrets-imported", Data: p}, err
 }
 

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/hizo/hizo/api/display"
 	"github.com/hizo/hizo/cmd/hizo/internal/cli"
 )
 
@@ -170,22 +171,15 @@ func (r *Report) Summarize(note func(format string, args ...any)) {
 	list("Next steps (deleting the file does not undo a leak)", next, len(next))
 	result := "No findings"
 	if len(r.Findings) > 0 {
-		result = count(len(r.Findings), "finding")
+		result = display.Plural(len(r.Findings), "finding")
 	}
 	if !r.Complete {
 		result = "The scan is incomplete. " + result + " in what was read"
 	}
 	if len(r.Excluded) > 0 {
-		result += ", with " + count(len(r.Excluded), "path") + " excluded"
+		result += ", with " + display.Plural(len(r.Excluded), "path") + " excluded"
 	}
-	note("%s: searched %s (%s) for %s.", result, count(r.Files, "file"), formatBytes(r.Bytes), count(r.Values, "value"))
-}
-
-func count(n int, noun string) string {
-	if n == 1 {
-		return "1 " + noun
-	}
-	return fmt.Sprintf("%d %ss", n, noun)
+	note("%s: searched %s (%s) for %s.", result, display.Plural(r.Files, "file"), formatBytes(r.Bytes), display.Plural(r.Values, "value"))
 }
 
 // ExitCode returns the exit code of the scan. Findings take precedence over an incomplete scan.

@@ -15,6 +15,7 @@ import (
 
 	"github.com/hizo/hizo/api/bootstrap"
 	"github.com/hizo/hizo/api/client"
+	"github.com/hizo/hizo/api/display"
 	"github.com/hizo/hizo/api/hizov1"
 	"github.com/hizo/hizo/cmd/internal/atomicfile"
 	"github.com/hizo/hizo/transport/freeport"
@@ -62,7 +63,7 @@ func (c *localCluster) start(ctx context.Context) error {
 	kind := map[string]string{
 		"software": "keys in files", "softhsm": "keys in SoftHSM2 tokens", "tpm": "keys in software TPMs",
 	}[c.dir.plan.HSM]
-	c.out.step("%d %s started, %s", len(c.nodes), plural(len(c.nodes), "server process", "server processes"), kind)
+	c.out.step("%s started, %s", display.Plural(len(c.nodes), "server process"), kind)
 	return nil
 }
 
@@ -359,13 +360,6 @@ func (n *process) command() string {
 		words = append(words, name+"="+shellWord(value))
 	}
 	return strings.Join(append(words, shellWord(n.exe), "server", "--config", shellWord(n.config.path)), " ")
-}
-
-func plural(n int, one, many string) string {
-	if n == 1 {
-		return one
-	}
-	return many
 }
 
 // readSecretLine reads a secret from a small, single-line file.

@@ -9,6 +9,7 @@ import (
 	"os"
 	"time"
 
+	"github.com/hizo/hizo/api/display"
 	"github.com/hizo/hizo/cluster/audit"
 	"github.com/hizo/hizo/cmd/hizo/internal/cli"
 )
@@ -51,7 +52,8 @@ func (c *verifyCmd) Run(s *cli.Session) error {
 		first += " of " + cli.FormatTimeMilli(report.FirstTime)
 	}
 	if n := len(report.State.Signers); n < 3 && c.MinSigners < 2 {
-		s.Note("the cluster has only %d members: anyone who holds the keys of a majority of them could have written this log; compare it with the state of an earlier verification (--state)", n)
+		s.Note("the cluster has only %s: anyone who holds the keys of a majority of its members could have written this log; compare it with the state of an earlier verification (--state)",
+			display.Plural(n, "member"))
 	}
 	if err := c.saveState(report.State); err != nil {
 		return err
@@ -82,7 +84,7 @@ func (c *verifyCmd) Run(s *cli.Session) error {
 			"checkpoints", fmt.Sprintf("%d, the newest of %s over %d records", report.Checkpoints,
 				cli.FormatTimeMilli(report.State.Time), report.State.Size),
 		},
-		{"signers", fmt.Sprintf("%d members", len(report.State.Signers))},
+		{"signers", display.Plural(len(report.State.Signers), "member")},
 	}})
 }
 
@@ -97,7 +99,8 @@ func (c *verifyCmd) checkSignatures(r audit.Report) error {
 		return fmt.Errorf("records %d to %d come after the newest checkpoint, so no member has signed them: export up to a checkpoint (the default), or pass --allow-unsigned",
 			r.State.Size, r.State.Size+r.Unsigned-1)
 	case len(r.State.Signers) < c.MinSigners:
-		return fmt.Errorf("the cluster has %d members, fewer than --min-signers %d", len(r.State.Signers), c.MinSigners)
+		return fmt.Errorf("the cluster has %s, fewer than --min-signers %d",
+			display.Plural(len(r.State.Signers), "member"), c.MinSigners)
 	}
 	return nil
 }

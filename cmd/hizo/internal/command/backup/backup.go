@@ -101,10 +101,12 @@ func (c *verifyCmd) Run(s *cli.Session) error {
 		return fmt.Errorf("NOT VERIFIED: %w", err)
 	}
 	if n := len(report.State.Signers); n < c.MinSigners {
-		return fmt.Errorf("NOT VERIFIED: the cluster has %d members, fewer than --min-signers %d", n, c.MinSigners)
+		return fmt.Errorf("NOT VERIFIED: the cluster has %s, fewer than --min-signers %d",
+			display.Plural(n, "member"), c.MinSigners)
 	}
 	if n := len(report.State.Signers); n < 3 && c.MinSigners < 2 {
-		s.Note("the cluster has only %d members: anyone who holds the keys of a majority of them could have written this backup", n)
+		s.Note("the cluster has only %s: anyone who holds the keys of a majority of its members could have written this backup",
+			display.Plural(n, "member"))
 	}
 	h := report.Header
 	rows := [][]string{
