@@ -493,6 +493,9 @@ var fullDisks = flag.Bool("full-disks", false, "run the test that fills three sm
 
 // The cluster's own data fills three small file systems. An administrator logs in after a restart
 // and destroys secrets, and then the nodes accept writes again.
+//
+// A node accepts writes again when 36 MiB are free. The Raft log's files grow to about 24 MiB and
+// never shrink, so the file systems must have room for both.
 func TestAdministratorFreesFullDisks(t *testing.T) {
 	if !*fullDisks {
 		t.Skip("takes minutes: run make e2e SUITE=full-disks")
@@ -504,7 +507,7 @@ func TestAdministratorFreesFullDisks(t *testing.T) {
 		hizod dev --hsm software --dir c --exec true
 		for data in c/nodes/*/data; do
 			rm -f $data/reserve; mv $data saved; mkdir $data
-			mount -t tmpfs -o size=56m tmpfs $data; cp -a saved/. $data; rm -r saved
+			mount -t tmpfs -o size=64m tmpfs $data; cp -a saved/. $data; rm -r saved
 		done
 		hizod dev --dir c --exec 'echo >first; read x'
 		rm c/admin.token
