@@ -304,14 +304,14 @@ func From(err error) *Error {
 	return &Error{Reason: hizov1.ReasonInternal, Cause: err}
 }
 
-// AfterDeadline returns the error of a call to the given method that has ended with err, which may
-// be nil. If the call's deadline has not passed, it returns err.
+// AfterDeadline returns the error to send to the client when the handler of a method returns err,
+// which may be nil. If the deadline of ctx has not passed, it returns err unchanged.
 //
 // Otherwise the deadline may have cut the work short, so err may blame a healthy server, and a
 // response may be incomplete. AfterDeadline then returns an error with the code DeadlineExceeded,
 // as the client's own timer would. Only a mutation that succeeded keeps its result.
 func AfterDeadline(ctx context.Context, method string, err error) error {
-	// Compare the time, because a connection with the same deadline can fail before ctx is done.
+	// Check the clock instead of ctx.Err: network I/O can time out just before the timer of ctx fires.
 	if deadline, ok := ctx.Deadline(); !ok || time.Now().Before(deadline) {
 		return err
 	}
